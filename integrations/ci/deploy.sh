@@ -15,7 +15,7 @@
 #   BATON_QUEUE      true: wait for other deployments of the group, instead of ending with a conflict
 #   BATON_APPROVAL   fail: an awaited approval fails the job [default]. pause: the job succeeds there.
 #                    promote: deploy nothing, approve the rollout of this version, and go on as with pause
-#   BATON_PROGRAM    version of baton to download, such as 0.5.0, or path or URL of the program, if it is not installed
+#   BATON_PROGRAM    version of baton to download, such as 0.8.0, or path or URL of the program, if it is not installed
 #   BATON_SHA256     SHA-256 checksum of that program, or of the .tar.gz of that version [default: as the release lists it]
 #   BATON_RELEASES   address of baton's releases, from which a version is downloaded
 #   BATON_OUTPUT     file to which the result is appended, as lines of the form NAME=VALUE

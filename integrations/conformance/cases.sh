@@ -130,7 +130,7 @@ check_guard() { # function
     code=0 before=$failed
     [ "$name" != success ] || run "$1: return" on 2 return n2
     : >"$work/permits"
-    command="baton permits >'$work/permits'; echo command >>'$work/permits'; exit $ending"
+    command="baton permit list >'$work/permits'; echo command >>'$work/permits'; exit $ending"
     "$1" "$number" "$wanted_group" "$timeout" "$command" >"$work/log" 2>&1 </dev/null || code=$?
     grep -qw "n$number" "$work/permits" && code+=" permit"
     grep -qx command "$work/permits" && code+=" command"

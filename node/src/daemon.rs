@@ -16,7 +16,7 @@ use crate::driver::{self, NodeError};
 use crate::monitor::{Monitor, MonitorState, metrics, query_handler};
 use crate::reload::{ConfigLoader, Reloader};
 use crate::server::remote::{self, RemoteListenerError};
-use crate::server::web_auth::{self, WebAuth};
+use crate::server::web_auth::WebAuth;
 use crate::server::{ApiServerError, ApiState};
 use crate::web::WebUi;
 use crate::{http, server, server_list};
@@ -57,13 +57,7 @@ pub fn run(
     Box::pin(run_node(config, load_config))
 }
 
-async fn run_node(mut config: Config, load_config: ConfigLoader) -> Result<(), DaemonError> {
-    config.monitoring.web_sign_in = Some(
-        config
-            .monitoring
-            .web_sign_in
-            .unwrap_or(web_auth::requires_sign_in_by_default(&config.data_dir)),
-    );
+async fn run_node(config: Config, load_config: ConfigLoader) -> Result<(), DaemonError> {
     let current_config = Arc::new(config.clone());
     let socket = config.api_socket.clone();
     let (remote_listen, data_dir) = (config.remote_listen, config.data_dir.clone());
@@ -73,7 +67,7 @@ async fn run_node(mut config: Config, load_config: ConfigLoader) -> Result<(), D
     let (handle, node) = driver::start(config, ShimCommand::default(), query_handler).await?;
     let monitor = Monitor::start(handle.clone(), monitor_state, &current_config);
     tokio::spawn(crate::local_nginx::run(handle.clone(), Arc::clone(&current_config)));
-    tokio::spawn(crate::legacy_sites::report(handle.clone(), Arc::clone(&current_config)));
+    tokio::spawn(crate::outdated_sites::report(handle.clone(), Arc::clone(&current_config)));
     let reloader = Reloader { load_config, current_config, node: handle.clone() };
     tokio::spawn(reloader.clone().watch_definitions());
     let api_state = ApiState { monitor, web_auth: WebAuth::default(), reloader };
@@ -85,7 +79,7 @@ async fn run_node(mut config: Config, load_config: ConfigLoader) -> Result<(), D
     let api = serve_api(socket, api_state);
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;
-        let remote = remote::serve(address, key.seed(), &data_dir, handle.clone()).await?;
+        let remote = remote::serve(address, key.seed(), handle.clone()).await?;
         tokio::spawn(remote);
     }
     let mut terminate = signal(SignalKind::terminate())?;
@@ -136,7 +130,7 @@ async fn serve_web_and_metrics(
     // starting.
     if let Some(listener) = access.bind(address).await {
         let web_ui = WebUi::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
-            .with_sign_in_required(config.web_sign_in == Some(true));
+            .with_sign_in_required(config.web_sign_in);
         tokio::spawn(web_ui.serve(listener, metrics));
     }
     Ok(())

@@ -8,7 +8,6 @@ use std::time::Duration;
 use baton_api::view::{ReleaseTraits, RolloutPlan};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
-use baton_base::level::Level;
 use baton_host::store::Store;
 use baton_protocol::node::Node;
 use baton_release::manifest::{EntryKind, ManifestEntry};
@@ -65,7 +64,6 @@ pub(crate) struct ReleaseFacts {
 /// What a change would meet in a group.
 pub(crate) struct Facts {
     pub(crate) group: GroupName,
-    pub(crate) level: Level,
     pub(crate) definition: GroupDefinition,
     pub(crate) settings: RequestedSettings,
     /// Service of a plain release, if the log allows one.
@@ -181,10 +179,9 @@ impl Facts {
         Some(facts)
     }
 
-    pub(crate) fn new(group: GroupName, level: Level) -> Self {
+    pub(crate) fn new(group: GroupName) -> Self {
         Self {
             group,
-            level,
             definition: GroupDefinition::default(),
             settings: RequestedSettings::default(),
             plain_service: None,
@@ -207,7 +204,7 @@ impl Facts {
                 plain_service: (cluster.expected_service(&name))
                     .filter(|_| cluster.allows_plain_release(group)),
                 members: group.present_members().map(|id| (id, cluster.node_name(id))).collect(),
-                ..Self::new(name, cluster.level())
+                ..Self::new(name)
             })
         });
         facts.await?

@@ -8,7 +8,7 @@
 //! - `web` and `server` serve the web page and the API.
 //! - `checks` finds the problems of a change in the `facts` that it would meet on the servers.
 //! - `monitor` finds the problems of a running mesh.
-//! - `server_list`, `domains`, `haproxy_cookies`, `local_nginx`, `legacy_sites` and `reload` work
+//! - `server_list`, `domains`, `haproxy_cookies`, `local_nginx`, `outdated_sites` and `reload` work
 //!   beside the event loop.
 //! - `driver` is the event loop. It uses nothing of `baton_source`, and of `baton_api` only the
 //!   wall clock.
@@ -25,9 +25,9 @@ mod gates;
 mod haproxy_cookies;
 mod http;
 pub mod join;
-mod legacy_sites;
 mod local_nginx;
 pub mod monitor;
+mod outdated_sites;
 pub mod reload;
 pub mod restore;
 pub mod server;

@@ -10,7 +10,7 @@ mod push;
 mod snapshot_transfer;
 
 use core::time::Duration;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ use baton_base::time::{Instant, earliest};
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::Roster;
 use baton_rollout::cluster::event::ClusterEvent;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
 use push::PushQueue;
@@ -124,6 +125,8 @@ pub enum Input {
     },
     /// The log of a neighbor is ahead of this one.
     Ahead(NodeId, LogIndex),
+    /// Fetches the state of a neighbor, to compare it with this migrated one.
+    Compare(NodeId),
     /// A neighbor sent a message.
     Message(NodeId, LogMessage),
     /// A neighbor disconnected.
@@ -167,6 +170,8 @@ pub struct Replica {
     /// Node that was asked for entries, and the deadline for its response.
     pending_pull: Option<(NodeId, Instant)>,
     download: Option<Download>,
+    /// Nodes whose states were no newer than this migrated one, or have replaced it.
+    compared: BTreeSet<NodeId>,
     push_queue: PushQueue,
     is_leader: bool,
     stopped_at: Option<(LogIndex, Level)>,
@@ -204,11 +209,12 @@ impl Replica {
     }
 
     fn apply(&mut self, now: Instant, index: LogIndex, entry: CommittedEntry) {
-        if index != self.cluster().applied().next() {
-            return; // already applied, or after a gap that a pull will fill
+        if index != self.cluster().applied().next() || self.cluster().awaits_new_log() {
+            return; // already applied, after a gap that a pull will fill, or of another history
         }
         if let CommittedEntry::Command(command) = &entry
-            && self.stop_if_unreadable(index, command)
+            && (self.stop_if_unreadable(index, command)
+                || self.stop_if_founded_too_low(index, command))
         {
             return;
         }
@@ -245,11 +251,30 @@ impl Replica {
         if level <= codec::readable_level() || mutant::active(Mutant::UnknownEntrySkipped) {
             return false;
         }
+        self.stop(index, level);
+        true
+    }
+
+    /// Stops a replica without a state at the start of a log whose rules it does not have.
+    fn stop_if_founded_too_low(&mut self, index: LogIndex, command: &[u8]) -> bool {
+        let first_command = self.cluster().mesh().is_none().then(|| VerifiedCommand::read(command));
+        let level = first_command.and_then(|it| it.ok()?.command.new_level());
+        level
+            .filter(|level| *level < Level::PREVIOUS)
+            .map(|level| self.stop(index, level))
+            .is_some()
+    }
+
+    fn stop(&mut self, index: LogIndex, level: Level) {
         if self.stopped_at().is_none() {
             self.stopped_at = Some((index, level));
             self.outputs.push_back(Output::Stopped(index, level));
         }
-        true
+    }
+
+    /// Returns whether this migrated state is at least as new as that of `node`.
+    pub fn has_compared(&self, node: NodeId) -> bool {
+        self.compared.contains(&node)
     }
 
     fn append_to_tail(&mut self, index: LogIndex, entry: Arc<CommittedEntry>) {
@@ -266,8 +291,11 @@ impl Replica {
             return;
         }
         let Ok(cluster) = codec::decode_large::<ClusterState>(bytes) else { return };
-        if cluster.applied() <= self.cluster().applied() {
+        if cluster.recency() <= self.cluster().recency() {
             return;
+        }
+        if cluster.needs_migration() {
+            return self.stop(index, cluster.level());
         }
         self.state = Arc::new(cluster.into());
         self.tail.clear();
@@ -293,19 +321,26 @@ impl Replica {
             return;
         }
         self.pending_pull = Some((from, now.after(RESPONSE_TIMEOUT)));
-        let after = self.cluster().applied();
-        self.outputs.push_back(Output::Send(from, LogMessage::Pull { after }));
+        self.outputs
+            .push_back(Output::Send(from, LogMessage::Pull { after: self.last_shared_index() }));
+    }
+
+    /// Returns the last entry up to which this state is that of the mesh. A migrated state shares
+    /// none, and so is sent a snapshot.
+    fn last_shared_index(&self) -> LogIndex {
+        if self.cluster().awaits_new_log() { LogIndex(0) } else { self.cluster().applied() }
     }
 
     fn handle_message(&mut self, now: Instant, from: NodeId, message: LogMessage) {
         match message {
             LogMessage::Pull { after } => self.serve_entries(from, after),
+            LogMessage::Entries { .. } if self.cluster().awaits_new_log() => {}
             LogMessage::Entries { first, entries } => {
                 self.handle_entries(now, from, first, entries)
             }
             LogMessage::Snapshot { index, hash, length } => {
                 if self.pending_pull.take().is_some_and(|(asked_node, _)| asked_node == from)
-                    && index > self.cluster().applied()
+                    && index > self.last_shared_index()
                 {
                     self.start_download(now, from, index, hash, length, false);
                 }
@@ -408,6 +443,7 @@ impl Machine for Replica {
             }
             Input::Ahead(node, index) if index > self.cluster().applied() => self.pull(now, node),
             Input::Ahead(..) => {}
+            Input::Compare(node) => self.pull(now, node),
             Input::Message(from, message) => self.handle_message(now, from, message),
             Input::Down(node) => {
                 self.pending_pull = self.pending_pull.filter(|(asked_node, _)| *asked_node != node);

@@ -68,7 +68,7 @@ fn watch_permits(mesh: &TestMesh, leader: usize, until: usize) -> Vec<Restart> {
 
 fn deploy(mesh: &TestMesh, version: &str) {
     let source = mesh.release(version, "");
-    mesh.cli(0, &["seed", &source, "--version", version]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", version]).assert_code(0);
     for index in 0..mesh.nodes.len() {
         let socket = mesh.data_dir(index).join("baton.sock");
         wait("it is staged everywhere", || {
@@ -86,7 +86,7 @@ fn time_single_restart(mesh: &TestMesh, version: &str) -> Duration {
     deploy(mesh, version);
     let restarts = watch_permits(mesh, leader, 1);
     mesh.cli(0, &["rollout", "promote", "-g", "web"]).assert_code(0);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait"]).assert_code(0);
     restarts[0].closed - restarts[0].granted
 }
 

@@ -8,7 +8,7 @@ const { withPage, inspect } = require("./browser");
 
 const [link, ...releases] = process.argv.slice(2);
 const baton = (...words) => execFileSync("baton", words, { encoding: "utf8" });
-const phase = () => JSON.parse(baton("rollout", "status", "-g", "web", "-o", "json")).phase;
+const phase = () => JSON.parse(baton("rollout", "show", "-g", "web", "-o", "json")).phase;
 const deploy = (version) => baton("deploy", releases.shift(), "-g", "web", "--version", version, "--no-wait");
 
 // Tunnel to the node, as that of ssh. A `silent` one passes nothing on, and a `closed` one hangs up.
@@ -78,7 +78,7 @@ async function actions(page, errors, origin) {
   // The rollout changes while a person reads the question.
   await ask("Abort", "with 1 of 3 servers done");
   baton("rollout", "promote", "-g", "web");
-  baton("rollout", "status", "-g", "web", "--wait");
+  baton("rollout", "show", "-g", "web", "--wait");
   deploy("v3");
   await confirm();
   await dialog.getByText("has changed meanwhile").waitFor();

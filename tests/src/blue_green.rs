@@ -50,7 +50,7 @@ impl TestMesh {
             |(subcommand, expected)| {
                 let begun = Instant::now();
                 self.run_line(&format!("rollout {subcommand}"), 0);
-                self.run_line("rollout status -g web --wait", 0);
+                self.run_line("rollout show -g web --wait", 0);
                 let took = begun.elapsed();
                 (0..4 * self.nodes.len())
                     .for_each(|_| assert_eq!(probe(frontend).as_deref(), Some(expected)));

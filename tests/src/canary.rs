@@ -67,7 +67,7 @@ impl LoadTest {
     pub fn promote(&self) {
         self.mesh.cli(0, &["group", "set", "web", "--gates", "none"]).assert_code(0);
         self.mesh.cli(0, &["rollout", "promote", "-g", "web"]).assert_code(0);
-        self.mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
+        self.mesh.cli(0, &["rollout", "show", "-g", "web", "--wait"]).assert_code(0);
     }
 }
 

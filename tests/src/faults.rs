@@ -88,7 +88,7 @@ pub fn inject(
 
 /// Returns a node that holds a permit now.
 fn holder(mesh: &TestMesh) -> Option<usize> {
-    let permits = mesh.json(0, "permits")?;
+    let permits = mesh.json(0, "permit list")?;
     let name = permits.as_array()?.first()?["node"].as_str()?;
     mesh.nodes.iter().position(|node| node.name == name)
 }

@@ -128,14 +128,14 @@ fn assert_stay_connected(mesh: &TestMesh, duration: Duration) {
 
 /// Returns the addresses on which the members listen for each other.
 fn addresses(mesh: &TestMesh) -> Vec<SocketAddr> {
-    let nodes = mesh.json(0, "nodes").unwrap();
+    let nodes = mesh.json(0, "server list").unwrap();
     let address = |node: &Value| node["addresses"][0].as_str().unwrap().parse().unwrap();
     nodes.as_array().unwrap().iter().map(address).collect()
 }
 
 /// Returns whether a node reports a connection to every member.
 fn all_connected(mesh: &TestMesh, index: usize) -> bool {
-    let nodes = mesh.json(index, "nodes").unwrap_or_default();
+    let nodes = mesh.json(index, "server list").unwrap_or_default();
     let nodes = nodes.as_array().map_or(&[][..], Vec::as_slice);
     nodes.len() == 3 && nodes.iter().all(|node| node["connected"] == true)
 }

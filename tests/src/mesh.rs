@@ -184,7 +184,7 @@ impl TestMesh {
             let token = mesh.cli(0, &["token", "--uses", "99", "--address", &address]);
             (token.code == 0).then(|| token.stdout.trim().to_owned())
         });
-        let create = ["credential", "new", "tests", "--all-groups"];
+        let create = ["key", "new", "tests", "--all-groups"];
         mesh.operator_key = mesh.cli(0, &create).assert_code(0).stdout;
         for index in 1..count {
             mesh.configure_node(free_port());
@@ -303,7 +303,7 @@ impl TestMesh {
     /// Runs a second daemon of a node, in the foreground.
     pub fn run_in_foreground(&self, index: usize) -> ExitOutput {
         let config = self.nodes[index].dir.join("baton.toml");
-        run(Command::new(baton()).arg("node").arg("--config").arg(config))
+        run(Command::new(baton()).arg("daemon").arg("--config").arg(config))
     }
 
     /// Starts a node's daemon with `program`, a command that runs `baton` with the arguments added
@@ -312,7 +312,7 @@ impl TestMesh {
         let node = &mut self.nodes[index];
         let log = std::fs::File::options().create(true).append(true).open(node.dir.join("log"));
         let daemon = program
-            .arg("node")
+            .arg("daemon")
             .arg("--config")
             .arg(node.dir.join("baton.toml"))
             .envs(self.mutant.as_ref().map(|name| ("BATON_MUTANT", name)))
@@ -485,7 +485,7 @@ impl TestMesh {
     /// Returns the index of a node that holds a permit.
     pub fn holder(&self, from: usize) -> usize {
         let name = wait("a permit", || {
-            let permits = self.json(from, "permits")?;
+            let permits = self.json(from, "permit list")?;
             permits.as_array()?.first()?["node"].as_str().map(str::to_owned)
         });
         self.nodes.iter().position(|node| node.name == name).unwrap()
@@ -495,7 +495,7 @@ impl TestMesh {
     /// query.
     pub fn wait_for_blocker(&self, index: usize) -> String {
         wait("it says what blocks it", || {
-            let view = self.json(index, "rollout status -g web")?;
+            let view = self.json(index, "rollout show -g web")?;
             view["reason"].as_str().filter(|_| view["phase"] == "blocked").map(str::to_owned)
         })
     }

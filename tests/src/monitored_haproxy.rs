@@ -53,7 +53,7 @@ impl MonitoredHaproxy {
         let dir = self.haproxy.dir();
         let log = std::fs::File::options().create(true).append(true).open(dir.join("log"));
         let mut command = Command::new(baton());
-        command.arg("node").arg("--config").arg(dir.join("baton.toml"));
+        command.arg("daemon").arg("--config").arg(dir.join("baton.toml"));
         let command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.unwrap());
         self.witness = Some(command.spawn().unwrap());
     }

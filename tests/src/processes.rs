@@ -25,7 +25,7 @@ impl NodeProcess {
         let (program, first) = (args.next().filter(|it| !it.is_empty())?, args.next());
         let part = match first {
             Some(b"shim") => ProcessRole::Shim,
-            Some(b"node") => ProcessRole::Daemon,
+            Some(b"daemon") => ProcessRole::Daemon,
             _ if program.ends_with(b"/testd") => ProcessRole::Service,
             _ => return None,
         };

@@ -10,7 +10,6 @@ use crate::binaries::run;
 
 pub const FORMAT_1_COMMIT: &str = "7cfe56c";
 
-/// Format 2 is the lowest level.
 pub const FORMAT_2_COMMIT: &str = "53017bc";
 
 pub const FORMAT_3_COMMIT: &str = "f9360787";
@@ -40,7 +39,7 @@ pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
 
 /// Temporary copy of the data that a released commit wrote: the files of `web1`, `web2` and `lb1`,
 /// and the output of its commands.
-pub struct ReleasedData(tempfile::TempDir);
+pub struct ReleasedData(tempfile::TempDir, String);
 
 impl ReleasedData {
     /// Unpacks the data of a commit.
@@ -48,12 +47,32 @@ impl ReleasedData {
         let copy = tempfile::tempdir().unwrap();
         run(Command::new("tar").arg("-xzf").arg(Self::archive(commit)).arg("-C").arg(copy.path()))
             .assert_code(0);
-        Self(copy)
+        Self(copy, commit.to_owned())
     }
 
     /// Returns the file with the data of a commit.
     pub fn archive(commit: &str) -> PathBuf {
         Path::new(DIRECTORY).join(commit).join("data.tar.gz")
+    }
+
+    /// Returns encoded states of the mesh from before its last entries, the oldest first, each with
+    /// its log index. For format 1, that is the empty state, so that its tail has the whole log.
+    pub fn earlier_states(&self) -> std::collections::BTreeMap<u64, Vec<u8>> {
+        if self.1 == FORMAT_1_COMMIT {
+            return [(0, [&[1][..], &[0; 46]].concat())].into();
+        }
+        let (states, archive) =
+            (tempfile::tempdir().unwrap(), format!("{DIRECTORY}/{}/tails.tar.gz", self.1));
+        run(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(states.path())).assert_code(0);
+        let files = states.path().read_dir().unwrap().map(Result::unwrap);
+        files
+            .map(|it| {
+                (
+                    it.file_name().to_str().unwrap().parse().unwrap(),
+                    std::fs::read(it.path()).unwrap(),
+                )
+            })
+            .collect()
     }
 
     /// Returns the path of a file in the copy.

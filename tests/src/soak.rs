@@ -182,7 +182,7 @@ impl Soak<'_> {
     /// Waits for the rollout to end, and resumes it if it waits for an admin. Returns the outcome,
     /// or `None` if it is stuck.
     fn wait_for_end(&self) -> Option<&'static str> {
-        let args = ["rollout", "status", "-g", "web", "--wait", "--timeout", ROLLOUT_TIMEOUT];
+        let args = ["rollout", "show", "-g", "web", "--wait", "--timeout", ROLLOUT_TIMEOUT];
         for _ in 0..=RESUMES_MAX {
             match self.mesh.cli(0, &args).code {
                 0 => return Some("done"),

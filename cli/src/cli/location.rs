@@ -97,8 +97,9 @@ impl Command {
             | Self::Completions { .. }
             | Self::Man { .. }
             | Self::Config(config::ConfigSubcommand::Example { .. })
-            | Self::Release(release::ReleaseSubcommand::Sign(_))
-            | Self::Sign(_) => Local(LocalRequirement::Nothing),
+            | Self::Release(release::ReleaseSubcommand::Sign(_)) => {
+                Local(LocalRequirement::Nothing)
+            }
 
             Self::Daemon(_)
             | Self::Init(_)
@@ -123,8 +124,6 @@ impl Command {
             Self::Release(
                 release::ReleaseSubcommand::Seed(_) | release::ReleaseSubcommand::Get(_),
             )
-            | Self::Seed(_)
-            | Self::Get(_)
             | Self::Export(_)
             | Self::Import(_)
             | Self::Env(env::EnvSubcommand::Import { .. })
@@ -158,9 +157,7 @@ impl Command {
                 | config::ConfigSubcommand::Unset { .. },
             )
             | Self::Follow(_)
-            | Self::Unfollow(_)
-            | Self::Release(release::ReleaseSubcommand::Scrub(_))
-            | Self::Scrub(_) => NamedServer(RelayInput::Empty),
+            | Self::Release(release::ReleaseSubcommand::Scrub(_)) => NamedServer(RelayInput::Empty),
 
             Self::Env(env::EnvSubcommand::Set { .. }) | Self::Recover(_) => {
                 AnyServer(RelayInput::Secret)
@@ -192,7 +189,6 @@ impl Command {
                     ),
             })
             | Self::Release(release::ReleaseSubcommand::List)
-            | Self::Releases
             | Self::Rollback(_)
             | Self::Status { .. }
             | Self::Restart(_)
@@ -227,30 +223,6 @@ mod tests {
     use clap::Parser as _;
 
     use crate::cli::Cli;
-
-    #[test]
-    fn old_command_names_run_where_the_new_ones_do() {
-        let location = |line: &str| {
-            format!(
-                "{:?}",
-                Cli::try_parse_from(format!("baton {line}").split(' ')).unwrap().command.location()
-            )
-        };
-        for (old, new) in [
-            ("releases", "release list"),
-            ("seed build --version v1", "release seed build --version v1"),
-            ("sign build --version v1", "release sign build --version v1"),
-            ("get v1 --to build", "release get v1 --to build"),
-            ("scrub", "release scrub"),
-            ("unfollow", "follow remove"),
-            ("credential use", "key use"),
-            ("nodes add web3", "server add web3"),
-            ("node", "daemon"),
-        ] {
-            assert_eq!(location(old), location(new), "{old}");
-        }
-        assert_ne!(location("releases"), location("scrub"));
-    }
 
     #[test]
     fn every_suggested_fix_parses_as_a_baton_command() {

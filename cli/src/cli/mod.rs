@@ -81,10 +81,11 @@ enum Command {
     /// Create, show, set or remove groups.
     #[command(subcommand)]
     Group(group::GroupSubcommand),
+    // `baton upgrade` of the previous release calls it by this name.
     #[command(alias = "nodes")]
     Server(server::Arguments),
     /// Make, list or remove keys with which CI systems and servers deploy.
-    #[command(subcommand, alias = "credential")]
+    #[command(subcommand)]
     Key(key::KeySubcommand),
     Token(token::Arguments),
     Follow(follow::Arguments),
@@ -95,7 +96,6 @@ enum Command {
     #[command(subcommand)]
     Job(job::JobSubcommand),
     Gate(gate::Arguments),
-    #[command(alias = "permits")]
     Permit(permit::Arguments),
     /// Configure the load balancer in front of a group.
     #[command(subcommand)]
@@ -118,7 +118,6 @@ enum Command {
     /// Explain node.toml and baton.toml, or change the node.toml of a server.
     #[command(subcommand)]
     Config(config::ConfigSubcommand),
-    #[command(alias = "node")]
     Daemon(Box<daemon::Arguments>),
     /// Try baton on this machine alone, with twenty nodes and a load balancer.
     Demo(demo::Arguments),
@@ -141,20 +140,6 @@ enum Command {
         #[arg(long)]
         directory: Option<PathBuf>,
     },
-
-    // Names of earlier releases. Scripts rely on them.
-    #[command(hide = true)]
-    Releases,
-    #[command(hide = true)]
-    Seed(release::seed::Arguments),
-    #[command(hide = true)]
-    Sign(release::sign::Arguments),
-    #[command(hide = true)]
-    Get(release::get::Arguments),
-    #[command(hide = true)]
-    Scrub(release::scrub::Arguments),
-    #[command(hide = true)]
-    Unfollow(follow::RemoveArguments),
 
     #[command(hide = true)]
     Receive,
@@ -198,7 +183,10 @@ pub fn run() -> ExitCode {
 
 fn report_failure(failed: CommandError) -> ExitCode {
     // A message may quote a report of the daemon, such as the blocker in a plan.
-    eprint_line(&format!("baton: {}", baton_api::shell::adapt(&failed.message, &[])));
+    eprint_line(&format!(
+        "baton: {}",
+        baton_api::shell::adapt(&baton_api::with_current_names(&failed.message), &[])
+    ));
     failed.exit.into()
 }
 
@@ -228,10 +216,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
             Some((RelayedCommand::from_command_line()?.with_input(stdin), laptop.connect()?))
         }
         (Some(laptop), CommandLocation::NamedServer(stdin)) => {
-            let relay = match &command {
-                Command::Join(arguments) => arguments.relay(stdin)?,
-                _ => RelayedCommand::from_command_line()?.with_input(stdin),
-            };
+            let relay = RelayedCommand::from_command_line()?.with_input(stdin);
             Some((relay, laptop.connect_explicit()?))
         }
         _ => None,
@@ -305,13 +290,8 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         Command::Export(arguments) => export::run(globals, arguments).await,
         Command::Import(arguments) => import::run(globals, arguments).await,
         Command::Migrate(arguments) => migrate::run(globals, arguments).await,
-        Command::Seed(arguments) => release::seed::run(globals, arguments).await,
-        Command::Sign(arguments) => release::sign::run(globals, arguments).await,
-        Command::Get(arguments) => release::get::run(globals, arguments).await,
-        Command::Scrub(arguments) => release::scrub::run(globals, arguments).await,
         Command::Drain(arguments) => drain::run(globals, arguments).await,
         Command::Return(arguments) => drain::run_return(globals, arguments).await,
-        Command::Unfollow(arguments) => follow::remove(globals, arguments).await,
         Command::Recover(arguments) => recover::run(globals, &arguments).await,
         Command::Daemon(arguments) => daemon::run(globals, *arguments).await,
         Command::Config(command) => config::run(globals, command).await,
@@ -324,7 +304,6 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         Command::BuildJob { id } => {
             baton_deploy::job::work(globals.client_context(), id).await.map(|()| Exit::Done)
         }
-        Command::Releases => release::run(globals, release::ReleaseSubcommand::List).await,
         Command::Status { check } => status::run(globals, check).await,
         Command::Doctor => doctor::run(globals).await,
         Command::Audit => audit::run(globals).await,

@@ -89,12 +89,7 @@ fn download(server: &SshSession, handle: File) -> Result<ExportSummary, CommandE
         &format!("exec {}", RelayedCommand::new(["export", "-", "-ojson"]).shell_command()),
         handle,
     )?;
-    serde_json::from_value(result).map_err(|_| {
-        CommandError::refused(format!(
-            "{} has an older baton. Use: ssh {0} sudo baton export - >FILE",
-            server.host
-        ))
-    })
+    serde_json::from_value(result).map_err(CommandError::error)
 }
 
 async fn write_archive(

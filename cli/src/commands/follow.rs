@@ -58,7 +58,7 @@ pub struct Arguments {
     webhook: Option<SocketAddr>,
     /// File with a GitHub token, to read a private repository and to report the result of each deployment. The token needs the rights
     /// "Contents: read", "Commit statuses: write" and "Deployments: write". The file is read for each request, so a new token needs no restart.
-    #[arg(long = "github-token-file", alias = "token-file", value_name = "FILE")]
+    #[arg(long = "github-token-file", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Address of GitHub's API. For GitHub Enterprise: https://HOST/api/v3
     #[arg(long, default_value = github::DEFAULT_API_URL)]

@@ -48,8 +48,7 @@ pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResu
                 )));
             }
             jobs.retain(|job| is_selected(&job.group));
-            let groups_without_jobs =
-                groups.iter().filter(|view| view.policy.as_ref().is_some_and(|it| !it.jobs));
+            let groups_without_jobs = groups.iter().filter(|view| !view.policy.jobs);
             let jobs_off_hints =
                 groups_without_jobs.filter(|it| is_selected(&it.name)).map(|view| {
                     format!(

@@ -17,9 +17,8 @@ use baton_mesh::trust::token::JoinToken;
 use baton_node::join::{self, JoinError};
 use serde::Serialize;
 
-use crate::laptop::relay::{RelayInput, RelayedCommand};
 use crate::options::global::GlobalOptions;
-use crate::terminal::output::{eprint_line, show};
+use crate::terminal::output::show;
 
 /// Join a mesh with a token.
 ///
@@ -31,9 +30,6 @@ use crate::terminal::output::{eprint_line, show};
 ///   ssh web1 sudo baton token | sudo baton join
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Token itself, as the first release took it.
-    #[arg(hide = true, conflicts_with = "token_file")]
-    token: Option<String>,
     /// Leave the mesh with this id first, from whose archive the new one was made, or which this server is to join anew. The services keep running.
     #[arg(long, value_name = "MESH")]
     instead_of: Option<MeshId>,
@@ -46,18 +42,6 @@ pub struct Arguments {
     /// Stop the daemon if the mesh refuses this server. A daemon that keeps trying would get in unseen once the obstacle is gone.
     #[arg(long, hide = true)]
     no_retry: bool,
-}
-
-impl Arguments {
-    /// Builds the command that a laptop relays to the server. A token in the arguments is sent as
-    /// standard input instead, which `sudo` does not log.
-    pub fn relay(&self, default_input: RelayInput) -> Result<RelayedCommand, CommandError> {
-        let relay = RelayedCommand::from_command_line()?;
-        Ok(match &self.token {
-            Some(token) => relay.without_arg(token).with_input(RelayInput::Text(token.clone())),
-            None => relay.with_input(default_input),
-        })
-    }
 }
 
 #[derive(Serialize)]
@@ -147,12 +131,6 @@ fn leave(globals: &GlobalOptions, old_mesh: MeshId) -> Result<(), CommandError> 
 }
 
 fn read_token(arguments: &Arguments) -> Result<JoinToken, CommandError> {
-    if let Some(token) = &arguments.token {
-        eprint_line(
-            "warning: other users of this machine can see a token in arguments: use standard input or --token-file",
-        );
-        return token.parse().map_err(CommandError::refused);
-    }
     let read_error =
         |source: &str, error: io::Error| CommandError::refused(format!("{source}: {error}"));
     let text = match &arguments.token_file {

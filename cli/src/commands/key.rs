@@ -11,7 +11,6 @@ use baton_api::view::{CredentialView, format_local_time};
 use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyName, MeshId, ServiceName};
-use baton_base::level::Level;
 use baton_base::time::UnixTime;
 use baton_host::daemon;
 use baton_host::keys;
@@ -85,7 +84,6 @@ pub enum KeySubcommand {
     /// `baton key list` shows the keys. The key of the server that founded the mesh is called `founder`.
     ///
     /// Example:  baton key remove github
-    #[command(alias = "revoke")]
     Remove {
         /// Name of the key, or the first digits of its id.
         key: String,
@@ -125,11 +123,7 @@ pub async fn run(globals: &GlobalOptions, command: KeySubcommand) -> CommandResu
             let permissions = match deployments.is_empty() {
                 true => BTreeSet::new(),
                 false => {
-                    deploy_permissions(
-                        globals,
-                        requested_permissions.into_iter().flatten().collect_set(),
-                    )
-                    .await?
+                    deploy_permissions(requested_permissions.into_iter().flatten().collect_set())
                 }
             };
             warn_of_unknown_groups(globals, deployments.iter().chain(&groups).collect_set())
@@ -173,33 +167,17 @@ async fn warn_of_unknown_groups(
     Ok(())
 }
 
-/// Returns the permissions of a new deploy key: those in `permissions`, plus the defaults if the
-/// level (feature version) of the mesh supports them.
-async fn deploy_permissions(
-    globals: &GlobalOptions,
-    mut permissions: BTreeSet<Permission>,
-) -> Result<BTreeSet<Permission>, CommandError> {
-    let level = globals.client().status().await?.level;
-    if level.is_some_and(|level| Level(level.mesh) >= Level::SIXTH) {
-        permissions.extend([Permission::Build, Permission::Rollback]);
-        if permissions.contains(&Permission::Dockerfile) {
-            eprint_line(&format!(
-                "warning: an engine builds this key's Dockerfiles as root. A build can read all images on its server, also those of other \
-                 groups, and a fault of the engine can give it that server. To keep builds away from the service: {}",
-                suggest(Fix::create_group("GROUP").option("--builder", "SERVER"))
-            ));
-        }
-    } else if let Some(permission) = permissions.first() {
-        return Err(CommandError::refused(format!(
-            "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: {}",
-            suggest(Fix::raise_level())
-        )));
-    } else {
-        eprint_line(
-            "warning: this key can only deploy. One that is made after baton level raise can also let a server build, and roll back",
-        );
+/// Returns the permissions of a new deploy key: those in `permissions`, and the defaults.
+fn deploy_permissions(mut permissions: BTreeSet<Permission>) -> BTreeSet<Permission> {
+    permissions.extend([Permission::Build, Permission::Rollback]);
+    if permissions.contains(&Permission::Dockerfile) {
+        eprint_line(&format!(
+            "warning: an engine builds this key's Dockerfiles as root. A build can read all images on its server, also those of other \
+             groups, and a fault of the engine can give it that server. To keep builds away from the service: {}",
+            suggest(Fix::create_group("GROUP").option("--builder", "SERVER"))
+        ));
     }
-    Ok(permissions)
+    permissions
 }
 
 async fn create(

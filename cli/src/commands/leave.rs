@@ -4,11 +4,8 @@ use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
-use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
-use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
-use baton_base::level::Level;
 use baton_host::keys;
 use baton_provision::admission::token;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -52,14 +49,6 @@ pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> C
             "{server} has the mesh's key, without which nobody can make a token or a signing key. Move {} to the data directory of \
              a server that stays, and repeat this command",
             globals.data_dir.join("root.key").display()
-        )));
-    }
-    if status.level.is_some_and(|level| level.mesh < Level::FOURTH.0) {
-        return Err(CommandError::refused(format!(
-            "this needs the features of baton 0.4 (level 4), which are not turned on yet: {}. Until then: {}, and {}",
-            suggest(Fix::level()),
-            suggest(Fix::drain(&server)),
-            suggest(Fix::remove_server(&server))
         )));
     }
     let mut signals = Signals::catch()?;

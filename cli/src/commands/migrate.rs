@@ -1,11 +1,12 @@
-//! `baton migrate`: converts a data directory from format 1 to the current format.
+//! `baton migrate`: brings the data directory of an old release to today's format.
 
 use std::path::PathBuf;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_backup::format_v1::{MigrationSummary, migrate};
+use baton_api::with_current_names;
+use baton_backup::migration::{MigrationSummary, migrate};
 use baton_host::daemon;
 use baton_node::restore::MeshRestoreError;
 use serde_json::json;
@@ -14,19 +15,20 @@ use crate::options::global::GlobalOptions;
 use crate::options::node_config::load_config;
 use crate::terminal::output::print_done;
 
-/// Convert the data directory of the first format, which the daemon has asked for.
+/// Convert the data of baton 0.6 or older, which the daemon has asked for.
 ///
-/// Run it once on each server, with its daemon stopped, and on the founder first. The root key, the members, the groups, the releases
-/// and the audit log are carried over, and the old files stay. The services of this server stop until its daemon starts, so take
-/// the server out of its balancer first.
+/// Run it once on each server, beginning with the founder, while the daemon is stopped. Everything that the mesh has stored is
+/// carried over, and the old files stay. The mesh goes on once the founder and a majority of the voters are migrated.
 ///
-///   baton migrate --config /etc/baton.toml
+/// The services keep running. Only those of baton 0.1 stop until the daemon starts, so take such a server out of its balancer first.
+///
+///   baton migrate --config /etc/baton/node.toml
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Config file of the daemon [default: /etc/baton/node.toml, if it exists].
     #[arg(long, env = "BATON_CONFIG")]
     config: Option<PathBuf>,
-    /// Go on without the last commands of the log, if the old daemon has not saved their effect.
+    /// Go on without this server's copy of the log, if that cannot be read. The other voters may still have its last commands.
     #[arg(long)]
     as_is: bool,
 }
@@ -42,10 +44,11 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             }
         })?;
     let Some(MigrationSummary {
-        mesh,
-        is_founder,
-        stopped_groups: stopped,
-        lost_commands,
+        format,
+        founder,
+        stopped_groups,
+        outcomes,
+        tail_length,
         old_files,
     }) = summary
     else {
@@ -53,30 +56,33 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         print_done(globals.output, json!({"migrated": false}), &message);
         return Ok(Exit::Done);
     };
-    let mut not_carried_over = vec!["join tokens: make new ones with baton token".to_owned()];
-    not_carried_over.extend((!is_founder).then(|| {
-        format!(
-            "the right of this server to manage groups: baton key new NAME --all-groups on the founder, and {} here",
-            suggest(Fix::use_key())
-        )
-    }));
-    not_carried_over.extend(
-        (!stopped.is_empty()).then(|| {
-            format!("the processes of {}: the daemon starts them anew", stopped.join(", "))
-        }),
+    let mut not_carried_over = Vec::new();
+    if format == 1 {
+        not_carried_over.extend([
+            "the texts of join tokens: make new ones with baton token".to_owned(),
+            format!(
+                "the right of every server to manage groups: baton key new NAME --all-groups on the founder, and {} on the other",
+                suggest(Fix::use_key())
+            ),
+        ]);
+    }
+    if !stopped_groups.is_empty() {
+        let groups = stopped_groups.join(", ");
+        not_carried_over.push(format!("the processes of {groups}: the daemon starts them anew"));
+    }
+    let mut lines = vec![format!(
+        "this server is migrated from format {format}, with the last {tail_length} entries of its log. Its old files are in {}",
+        old_files.display()
+    )];
+    lines.extend(
+        outcomes.iter().map(|(index, text)| format!("  {index}: {}", with_current_names(text))),
     );
-    not_carried_over.extend(
-        (lost_commands > 0).then(|| format!("the last {lost_commands} commands of the log")),
-    );
-    let next_step = match is_founder {
-        true => "and then migrate the other servers, one at a time",
-        false => "which finds the mesh once the founder is migrated",
-    };
-    let message = format!(
-        "this server of {mesh} is migrated, and its old files are in {}\nNot carried over:\n  {}\nNext, start the daemon, {next_step}",
-        old_files.display(),
-        not_carried_over.join("\n  ")
-    );
+    lines.extend(not_carried_over.iter().map(|it| format!("Not carried over: {it}")));
+    lines.push(format!(
+        "Next, start the daemon, and migrate the other servers. The mesh goes on once {} and a majority of the voters run again",
+        founder.as_deref().unwrap_or("a server with the root key")
+    ));
+    let message = lines.join("\n");
     print_done(
         globals.output,
         json!({"migrated": true, "old_files": old_files, "not_carried_over": not_carried_over}),

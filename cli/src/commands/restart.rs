@@ -25,7 +25,7 @@ pub struct Arguments {
     #[command(flatten)]
     group: GroupOption,
     /// Restart the service on this server alone.
-    #[arg(long = "server", alias = "node", value_name = "SERVER")]
+    #[arg(long = "server", value_name = "SERVER")]
     node: Option<NodeName>,
     /// Exit without waiting for the end of the restart.
     #[arg(long)]

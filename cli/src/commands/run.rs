@@ -36,7 +36,7 @@ pub struct Arguments {
     #[command(flatten)]
     group: GroupOption,
     /// Run the command on this server, over ssh with your own keys.
-    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = parse_destination)]
+    #[arg(long = "server", value_name = "[USER@]SERVER", value_parser = parse_destination)]
     on: Option<String>,
     /// In a container, start the command itself, and not the image's entry point with the command as its arguments.
     #[arg(long)]

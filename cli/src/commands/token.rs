@@ -46,7 +46,6 @@ enum Command {
     /// Withdraw a token. Nobody can join with it from then on. Servers that have joined with it stay.
     ///
     /// Example:  baton token remove 3f9a2c
-    #[command(alias = "withdraw")]
     Remove {
         /// First digits of the token's id, as `baton token list` shows it.
         token: String,

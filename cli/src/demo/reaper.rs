@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use baton_host::processes;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Line with which a demo asks the reaper to keep everything.
@@ -90,8 +91,8 @@ fn kill_all(dir: &Path) {
 
 fn processes_of(dir: &Path) -> Vec<Pid> {
     let own_pid = rustix::process::getpid();
-    let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let is_alive = |pid: &u32| processes::stat(*pid).is_ok_and(|it| !processes::has_exited(&it));
+    let pids = processes::all().into_iter().filter(is_alive).map(u32::cast_signed);
     pids.filter_map(Pid::from_raw)
         .filter(|pid| *pid != own_pid && belongs_to_demo(*pid, dir))
         .collect()
@@ -102,17 +103,8 @@ fn processes_of(dir: &Path) -> Vec<Pid> {
 /// environment of their release.
 fn belongs_to_demo(pid: Pid, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
-    if is_zombie(&proc) {
-        return false;
-    }
     let environ = std::fs::read(proc.join("environ")).unwrap_or_default();
     is_marked(&environ, dir) || (runs_this_binary(&proc) && is_inside(&proc, dir))
-}
-
-/// Returns whether a process is a zombie, which is dead already and cannot be killed.
-fn is_zombie(proc: &Path) -> bool {
-    let stat = std::fs::read_to_string(proc.join("stat")).unwrap_or_default();
-    stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z'))
 }
 
 fn is_marked(environ: &[u8], dir: &Path) -> bool {

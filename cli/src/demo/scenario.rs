@@ -172,7 +172,7 @@ impl DemoScenario<'_> {
         let haproxy = reads_haproxy.then(|| haproxy::socket(self.processes.dir()));
         FileAccess::Private
             .write(node.config_path(), node.config_text(token, haproxy.as_deref()))?;
-        let mut command = self.processes.baton(&["node", "--config"]);
+        let mut command = self.processes.baton(&["daemon", "--config"]);
         command.arg(node.config_path());
         self.processes
             .start(command, &node.log_path())

@@ -86,11 +86,6 @@ impl RelayedCommand {
         Ok(Self { upload: Some(upload), ..Self::new(args) })
     }
 
-    pub fn without_arg(mut self, arg: &str) -> Self {
-        self.args.retain(|it| it != arg);
-        self
-    }
-
     /// Replaces the value of `option`. Does nothing if the command lacks the option, or if `value`
     /// is `None`.
     pub fn with_option(mut self, option: &str, value: Option<&str>) -> Self {
@@ -193,7 +188,7 @@ fn command_line_args() -> Result<Vec<String>, CommandError> {
         .map_err(|arg| CommandError::refused(format!("{arg:?} is not text in UTF-8")))
 }
 
-/// Removes `--ssh` and `--mesh`, which an older baton on the server would reject.
+/// Removes `--ssh` and `--mesh`.
 fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
     let (mut args, mut kept_args) = (args.into_iter(), Vec::new());
     while let Some(arg) = args.next() {

@@ -22,7 +22,6 @@ use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::legacy_text::UPGRADE;
 use baton_rollout::legacy_text::guard::PARTLY_BACK;
 
 use crate::terminal::output::eprint_line;
@@ -51,7 +50,7 @@ impl MaintenanceWork {
             Self::Described(text) => text.clone(),
             Self::Reboot => "reboot".to_owned(),
             // The daemon that is being replaced may recognize an upgrade only by this text.
-            Self::Upgrade(version) => format!("{UPGRADE}{version}"),
+            Self::Upgrade(version) => format!("upgrade of baton to {version}"),
         }
     }
 }
@@ -131,7 +130,7 @@ pub async fn group_relying_on(
         nodes.iter().any(|node| node.name == server && node.groups.contains(&group.name))
     });
     groups.retain(|group| {
-        let allow_downtime = group.policy.as_ref().is_some_and(|policy| policy.allow_downtime);
+        let allow_downtime = group.policy.allow_downtime;
         Cap { allow_downtime, ..Cap::default() }.keeps_only_server(group.counted)
     });
     Ok(groups.pop().map(|group| group.name))

@@ -15,13 +15,11 @@ pub fn read(file: &Path) -> Result<GroupDocument, CommandError> {
         }
         false => (file.display().to_string(), text_file::read_toml(file, DOCUMENT_BYTES_MAX)),
     };
-    let parsed = text.map_err(|error| error.to_string()).and_then(|text| {
-        match text.trim_start_matches('\u{feff}') {
-            json if json.trim_start().starts_with('{') => {
-                serde_json::from_slice(json.as_bytes()).map_err(|error| error.to_string())
-            }
-            toml => GroupDocument::from_toml(toml),
+    let parsed = text.map_err(|error| error.to_string()).and_then(|text| match text.as_str() {
+        json if json.trim_start().starts_with('{') => {
+            serde_json::from_slice(json.as_bytes()).map_err(|error| error.to_string())
         }
+        toml => GroupDocument::from_toml(toml),
     });
     let checked = parsed.and_then(|document| {
         match document

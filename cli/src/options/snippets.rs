@@ -75,9 +75,7 @@ fn read_directory(
             if text.contains(text_file::is_escaped_byte) {
                 return Err(format!("{} is no text in UTF-8", file.display()));
             }
-            snippets
-                .0
-                .insert(path, Secret(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")));
+            snippets.0.insert(path, Secret(text.replace("\r\n", "\n")));
         }
     }
     snippets.check()

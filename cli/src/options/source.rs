@@ -18,12 +18,7 @@ pub struct AssetArguments {
     #[arg(long, value_name = "HEX", requires = "asset")]
     sha256: Option<Checksum>,
     /// File with a GitHub token, for an asset of a private repository. The token needs the right "Contents: read".
-    #[arg(
-        long = "github-token-file",
-        alias = "token-file",
-        value_name = "FILE",
-        requires = "asset"
-    )]
+    #[arg(long = "github-token-file", value_name = "FILE", requires = "asset")]
     token_file: Option<PathBuf>,
     /// Address of GitHub's API [default: https://api.github.com]. For GitHub Enterprise: https://HOST/api/v3
     #[arg(long, requires = "asset")]

@@ -1,6 +1,5 @@
 //! Reads a baton binary, and finds the CPU and the glibc version that it requires.
 
-use std::fmt;
 use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
@@ -12,9 +11,11 @@ use elf::endian::AnyEndian;
 /// The running binary. This path works even after an upgrade has replaced the file.
 pub const CURRENT_EXE: &str = "/proc/self/exe";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Architecture {
+    #[display("x86_64")]
     X86_64,
+    #[display("aarch64")]
     Arm64,
 }
 
@@ -36,17 +37,9 @@ impl Architecture {
     }
 }
 
-impl fmt::Display for Architecture {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::X86_64 => "x86_64",
-            Self::Arm64 => "aarch64",
-        })
-    }
-}
-
 /// Major and minor version of the GNU C library.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{_0}.{_1}")]
 pub struct GlibcVersion(pub u32, pub u32);
 
 impl GlibcVersion {
@@ -54,12 +47,6 @@ impl GlibcVersion {
     pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.split('.').map(str::parse);
         Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
-    }
-}
-
-impl fmt::Display for GlibcVersion {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}.{}", self.0, self.1)
     }
 }
 

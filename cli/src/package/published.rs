@@ -59,19 +59,9 @@ fn find(name: &str) -> Result<Package, String> {
     }
 }
 
-/// Returns the path of this binary. Falls back to `argv[0]`, because `current_exe` needs `/proc` on
-/// Linux.
+/// Returns the path of this binary.
 fn executable_path() -> Option<PathBuf> {
-    let path_from_argv = || {
-        let argv0 = PathBuf::from(std::env::args_os().next()?);
-        if argv0.components().count() > 1 {
-            return Some(argv0);
-        }
-        std::env::split_paths(&std::env::var_os("PATH")?)
-            .map(|it| it.join(&argv0))
-            .find(|it| it.is_file())
-    };
-    std::env::current_exe().ok().or_else(path_from_argv)?.canonicalize().ok()
+    std::env::current_exe().ok()?.canonicalize().ok()
 }
 
 fn download(base_url: &str, name: &str) -> Result<Package, String> {

@@ -58,9 +58,8 @@ pub async fn convert_local(
     let policy = super::settings::fetch_group(globals, group).await?.policy;
     let ready_deadline =
         current_spec(&globals.data_dir, group).map(|spec| spec.ready.deadline).unwrap_or_default();
-    let timeout = READY_TIMEOUT_MARGIN
-        + ready_deadline
-        + Duration::from_millis(policy.map_or(0, |policy| policy.min_healthy_ms));
+    let timeout =
+        READY_TIMEOUT_MARGIN + ready_deadline + Duration::from_millis(policy.min_healthy_ms);
     let mut maintenances = globals.client().maintenance().await?.into_iter();
     let permit_id = match maintenances.find(|maintenance| {
         maintenance.node == server

@@ -21,8 +21,7 @@ fn hint_text(sole_deployer: &str, candidate_name: &str, use_key: &str) -> String
     )
 }
 
-/// Returns the hint for `baton status`, if one applies. An older daemon does not support the
-/// request, and yields `None`.
+/// Returns the hint for `baton status`, if one applies.
 pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
     let deployers = globals.client().deployers().await.ok()?;
     let candidate_name = deployers.without_key.first()?;

@@ -167,8 +167,7 @@ pub fn retry_command(view: &GroupView) -> Option<String> {
 /// Warns about settings that have no effect on some servers, and about files that visitors will
 /// miss because the servers do not share them.
 pub async fn warn_of_effects(globals: &GlobalOptions, group: &GroupName) {
-    // Errors are ignored: an older daemon does not support the request, and each deployment repeats
-    // the warning.
+    // Errors are ignored: each deployment repeats the warning.
     let effects = globals.client().effects(&group).await.unwrap_or_default();
     effects
         .without_effect

@@ -11,7 +11,6 @@ use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_base::level::Level;
 use baton_provision::provisioning::snippets::display_text;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
@@ -41,12 +40,6 @@ impl GroupSnippets<'_> {
         blueprint: &GroupBlueprint,
         snippets: &ConfigSnippets,
     ) -> Result<(), CommandError> {
-        if self.status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
-            return Err(CommandError::refused(format!(
-                "--lines needs level 6. Once all servers have this version of baton: {}",
-                suggest(Fix::raise_level())
-            )));
-        }
         let used_targets =
             blueprint.snippet_targets(GroupRole { serves: true, has_domains: true, builds: false });
         if let Some(target) = snippets.targets().difference(&used_targets).next() {
@@ -236,7 +229,6 @@ pub fn is_unreachable(status: &MeshStatus, server: &str) -> bool {
 
 /// Returns the current setup of each reachable server, and the last known setup of the others.
 pub async fn server_setups(mesh: &MeshHandle, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
-    // An older baton does not support this step.
     let current_setups: BTreeMap<_, _> =
         mesh.run_step(SetupStep::LocalSetups).await.unwrap_or_default();
     status.local_setups.clone().into_iter().chain(current_setups).collect_map()

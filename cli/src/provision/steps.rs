@@ -66,7 +66,7 @@ impl MeshHandle {
     pub async fn nodes(&self) -> Result<Vec<NodeView>, CommandError> {
         match self {
             Self::Local(globals) => globals.client().nodes().await,
-            Self::Ssh(server) => server.run_json("nodes", Input::Empty),
+            Self::Ssh(server) => server.run_json("server list", Input::Empty),
         }
     }
 

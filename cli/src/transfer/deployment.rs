@@ -118,11 +118,7 @@ async fn check_public_site(
 fn cancel_build(server: &SshSession, upload: ChunkHash) {
     let step = json!(SetupStep::CancelBuild(upload)).to_string();
     let send_cancel =
-        |server: &SshSession| match server.run_json::<()>("setup-step", ssh::Input::Text(&step)) {
-            // An older baton rejects this step, but its build stops when the connection closes.
-            Err(failed) if failed.exit != Exit::Refused => Err(failed),
-            _ => Ok(()),
-        };
+        |server: &SshSession| server.run_json::<()>("setup-step", ssh::Input::Text(&step));
     if let Err(failed) =
         send_cancel(server).or_else(|_| send_cancel(&SshSession::open(server.login.clone())?))
     {

@@ -4,20 +4,16 @@
 pub mod deployment;
 
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, PipeWriter, Write as _};
+use std::io::{self, BufReader, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Output};
 use std::sync::Arc;
 
 use baton_api::exit::{CommandError, Exit};
-use baton_api::fix::Fix;
-use baton_api::shell::suggest;
 use baton_api::upload::{UploadError, UploadResponse};
 use baton_source::ReleaseSource;
-use baton_upload::{
-    Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport, legacy, pipe,
-};
+use baton_upload::{Upload, UploadObserver, UploadReceiver, UploadTransport, pipe};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -53,9 +49,6 @@ pub fn upload(
             process.finish(server);
         }
         match result {
-            Err(UploadError::Unsupported(_)) => {
-                break tokio::task::block_in_place(|| send_legacy(server, &upload))?;
-            }
             Err(UploadError::DiskFull(error)) => {
                 let error = CommandError {
                     message: format!("{}: {}", server.host, error.message),
@@ -95,22 +88,10 @@ impl ReceiveProcess {
             Ok(output) => output,
             Err(error) => return CommandError::error(error).into(),
         };
-        let script_output = ScriptOutput::from_output(&output);
-        let error = script_output.to_error(&server.host);
+        let error = ScriptOutput::from_output(&output).to_error(&server.host);
         match server.check_connection(output.status) {
             Err(lost) if lost.exit == Exit::Error => UploadError::Interrupted(lost),
             Err(error) => error.into(),
-            Ok(()) if script_output.stderr.contains(legacy::UNKNOWN_FORM) => {
-                UploadError::Unsupported(error)
-            }
-            Ok(()) if script_output.stderr.contains("unrecognized subcommand") => {
-                let host = &server.host;
-                CommandError::refused(format!(
-                    "{host} has an older baton, which takes no files over ssh: {}",
-                    suggest(Fix::upgrade())
-                ))
-                .into()
-            }
             Ok(()) => error.into(),
         }
     }
@@ -152,16 +133,6 @@ impl UploadTransport for SshTransport<'_> {
         self.is_interrupted = matches!(error, UploadError::Interrupted(_));
         Err(error)
     }
-}
-
-fn send_legacy(server: &SshSession, upload: &Upload) -> Result<UploadStats, CommandError> {
-    let mut process = ReceiveProcess::start(server)?;
-    let result = legacy::send_over_pipe(upload, &mut process.input, &mut process.responses);
-    let server_error = process.finish(server);
-    result.map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => CommandError::error(error),
-        _ => server_error.into(),
-    })
 }
 
 /// Returns the files that a laptop has uploaded for this command, if any.

@@ -100,7 +100,7 @@ pub fn effects_lines(effects: &SettingsEffects) -> String {
 
 /// Describes the rules of a group that differ from the default, such as stages and freeze windows.
 fn policy_lines(group: &GroupView) -> String {
-    let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
+    let GroupView { name, policy, .. } = group;
     let mut lines = String::new();
     if let Some(blocker) = &group.obstacle {
         lines += &format!("\n{name}: {}", blocker.replace("GROUP", name));
@@ -189,9 +189,9 @@ mod tests {
     fn policy_lines_show_disabled_error_guard_and_watch() {
         let mut group = two_servers().status.groups.remove(0);
         let setting = PolicyView::from(&Policy::default());
-        group.policy = Some(setting.clone());
+        group.policy = setting.clone();
         assert_eq!(policy_lines(&group), "");
-        group.policy = Some(PolicyView { error_guard: false, watch_ms: 600_000, ..setting });
+        group.policy = PolicyView { error_guard: false, watch_ms: 600_000, ..setting };
         assert_eq!(
             policy_lines(&group),
             "\nweb: the error guard is off\nweb: a rollout is watched for 10 min after its last server"

@@ -267,7 +267,7 @@ impl World {
             }
             Fault::Override { host } => self.override_permit(host).into(),
             Fault::Upgrade { host } => self.install_daemon(host, Level::HIGHEST).into(),
-            Fault::Downgrade { host } => self.install_daemon(host, Level::LOWEST).into(),
+            Fault::Downgrade { host } => self.install_daemon(host, Level::PREVIOUS).into(),
             Fault::RaiseLevel => {
                 let can_rise = self.checker.newest_state().level() < Level::HIGHEST;
                 let upgraded_host = self

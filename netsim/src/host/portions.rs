@@ -5,7 +5,6 @@ use core::time::Duration;
 
 use baton_base::codec;
 use baton_base::id::ReleaseId;
-use baton_base::level::Level;
 use baton_base::limits::CHUNK_BYTES_MAX;
 use baton_mesh::chunk::ChunkRef;
 use baton_protocol::node::{Input, Operation};
@@ -37,10 +36,7 @@ impl World {
             let cut_event = PortionEvent::Cut(signed_portion, portion);
             self.feed_if_current(host, daemon_run, Input::Store(StoreEvent::Portion(cut_event)));
         }
-        // Portions exist only from this compatibility level on.
-        if self.checker.newest_state().level() >= Level::FIFTH {
-            self.offer_invalid_portions(host);
-        }
+        self.offer_invalid_portions(host);
         let (release, read_duration) =
             (simulated_release.signed.id(), self.random_up_to(READ_DURATION_MAX));
         self.catalog.insert(release, simulated_release);

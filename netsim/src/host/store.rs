@@ -82,7 +82,7 @@ pub(crate) struct SimulatedStore {
 }
 
 impl SimulatedStore {
-    /// Stores a whole release, as `baton seed` does.
+    /// Stores a whole release, as `baton release seed` does.
     pub(crate) fn seed(&mut self, simulated_release: &SimulatedRelease) -> StoreEvent {
         let all_indexes = |chunks: &[ChunkRef]| (0..chunks.len() as u32).collect_set();
         let stored = StoredRelease {

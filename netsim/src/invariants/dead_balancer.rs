@@ -96,9 +96,7 @@ pub(super) fn has_unjustified_permit(world: &World, group: &Group) -> bool {
         .down_since
         .is_some_and(|down_at| world.now.since(down_at) > STATUS_AGE_MAX + Duration::from_secs(1))
         && !is_rolling_back(cluster)
-        && group
-            .limit(cluster.level())
-            .is_ok_and(|cap| (cap as usize) < group.counted_members().count())
+        && group.limit().is_ok_and(|cap| (cap as usize) < group.counted_members().count())
         && cluster
             .permits()
             .values()

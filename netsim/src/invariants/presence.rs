@@ -8,7 +8,6 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::cluster::ClusterState;
@@ -76,12 +75,7 @@ impl DaemonStartTimes {
             is_moving && cluster.permit_of(node).is_none_or(|it| it.maintenance().is_none());
         let is_new = group.members.get(&node).is_none_or(|it| it.state == MemberState::New);
         let is_exempt = is_finishing_step || is_new || machine.spare.release() == group.stable;
-        // The rule holds only from the fourth compatibility level on.
-        match has_rollout_ended
-            && cluster.level() >= Level::FOURTH
-            && Some(release) != group.stable
-            && !is_exempt
-        {
+        match has_rollout_ended && Some(release) != group.stable && !is_exempt {
             true => Err(format!("rule Convergence: host {host} comes back with a stale release")),
             false => Ok(()),
         }

@@ -1,7 +1,6 @@
 //! Invariant: repeating an operator command neither reverses nor duplicates the active rollout
 //! (rule Repetition).
 
-use baton_base::level::Level;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
 use baton_rollout::cluster::rollout::RolloutPhase;
@@ -19,11 +18,8 @@ pub(super) fn check(
     else {
         return Ok(());
     };
-    // The rule holds only from the sixth compatibility level on.
-    let Some((rollout_before, rollout_after)) = group_before
-        .active_rollout()
-        .zip(group_after.active_rollout())
-        .filter(|_| before.level() >= Level::SIXTH)
+    let Some((rollout_before, rollout_after)) =
+        group_before.active_rollout().zip(group_after.active_rollout())
     else {
         return Ok(());
     };

@@ -11,7 +11,6 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use baton_base::id::{NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::Group;
@@ -44,7 +43,7 @@ pub(super) struct RollbackHistory {
 
 /// Returns the active rollout if it goes back to a release that the group has completed before.
 fn active_rollback(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
-    let group = cluster.groups().get(&group()).filter(|_| cluster.level() >= Level::FOURTH)?;
+    let group = cluster.groups().get(&group())?;
     let goes_back = |rollout: &&Rollout| {
         !rollout.restarts_all() && rollout.target().is_some_and(|it| group.completed.contains(&it))
     };
@@ -132,11 +131,7 @@ pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
         machine.daemon.is_some() && machine.service.serves() && group.counts(machine.config.node)
     };
     let serving = || world.hosts.iter().filter(serves);
-    let has_balancer_status =
-        world.shape.balancer.as_ref().is_some_and(|it| world.hosts[it.host].daemon.is_some());
-    // From the fifth compatibility level on, a rollback does not need the balancer's status.
-    (has_balancer_status || cluster.level() >= Level::FIFTH)
-        && !cluster.permits().values().any(super::site::is_for_service)
+    !cluster.permits().values().any(super::site::is_for_service)
         && serving().count() > 1
         && serving().any(|it| it.service.release() != rollout.target())
 }

@@ -152,10 +152,7 @@ pub(crate) fn check(world: &mut World, is_calm: bool) {
     };
     let has_request_counts = world.shape.balancer.as_ref().is_some_and(|it| it.load.is_some())
         && !group.watchers.is_empty();
-    let applies = is_calm
-        && has_request_counts
-        && cluster.level() >= Level::FOURTH
-        && world.leader().is_some();
+    let applies = is_calm && has_request_counts && world.leader().is_some();
     let rule_states = FORBIDDEN_STATES
         .map(|(rule, seconds, holds)| (rule, seconds, applies && holds(world, group)));
     let forward_permits =
@@ -256,7 +253,6 @@ fn returns_to_broken_release(world: &World, group: &Group) -> bool {
             && rollout.rollback_reason().is_some_and(|it| !it.contains("ordered by"))
     });
     is_blamed
-        && world.checker.newest_state.level() >= Level::SEVENTH
         && world.load().is_some_and(|load| {
             load.migration_errors
                 > 2 * load.release_errors.min(

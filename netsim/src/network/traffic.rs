@@ -3,13 +3,10 @@
 use core::time::Duration;
 
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::{ConnectionEvent, NodeAddress};
-use baton_mesh::swarm::{
-    CompressionPolicy, ObjectId, PatchPolicy, ReleasePart, TransferEvent, UploadPolicy,
-};
+use baton_mesh::swarm::{ObjectId, PatchPolicy, ReleasePart, TransferEvent, UploadPolicy};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 
@@ -162,10 +159,6 @@ impl World {
         if self.sabotage_upload(from, to, object, chunks) {
             return;
         }
-        let is_readable = self.hosts[to].config.level >= Level::SEVENTH
-            || (policy == UploadPolicy { patch: None, compression: CompressionPolicy::Off }
-                && chunks.mask() == 1);
-        assert!(is_readable, "host {from} sends a frame of level 7 to the older host {to}");
         let list = self.catalog.get(&object.release).map(|release| release.chunks(object.part));
         let list = list.or_else(|| self.portions.get(&object.release));
         let sizes = list.map(|list| chunks.iter().filter_map(|index| list.get(index as usize)));

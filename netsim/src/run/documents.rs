@@ -125,10 +125,9 @@ impl RunDriver {
             |name| Err(name.to_owned()),
             "ann".to_owned(),
         );
-        for command in replacement.and_then(|edit| cluster.commands_for(&edit)).unwrap_or_default()
-        {
+        if let Ok(replacement) = replacement {
             let host = self.random_operator_host(world);
-            submit(world, host, Operation::EditGroup(Box::new(command)));
+            submit(world, host, Operation::EditGroup(Box::new(replacement.into())));
         }
     }
 

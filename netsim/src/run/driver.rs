@@ -3,7 +3,7 @@
 //! time limit, which checks liveness.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use baton_base::id::{PermitId, ReleaseId, RolloutId};
 use baton_base::rng::Rng;
@@ -84,9 +84,6 @@ pub(crate) struct RunDriver {
     sequence: u64,
     /// Rollout that had paused by itself, and how often operators have resumed it.
     pub(crate) resume_count: (RolloutId, u32),
-    /// Hosts that returned from quarantine since the last rollouts began. Below the fourth
-    /// compatibility level, they may keep an older release.
-    pub(crate) back_from_quarantine: BTreeSet<Host>,
     join_duration: Duration,
     rollout_durations: [Duration; 2],
     pub(crate) repaired_at: Instant,
@@ -132,7 +129,6 @@ impl RunDriver {
             releases: Vec::new(),
             sequence: 0,
             resume_count: (RolloutId::default(), 0),
-            back_from_quarantine: BTreeSet::new(),
             join_duration: Duration::ZERO,
             rollout_durations: [Duration::ZERO; 2],
             repaired_at: Instant::ZERO,
@@ -373,7 +369,6 @@ impl RunDriver {
     fn start_round(&mut self, world: &mut World) {
         let is_first_round = self.stage == RunStage::First;
         self.releases.clear();
-        self.back_from_quarantine.clear();
         self.enter_stage(world, RunStage::Later);
         if let Some(scenario) = self.options.scenario.clone() {
             return self.start_scenario(world, &scenario);

@@ -241,7 +241,7 @@ impl RunDriver {
     fn raise_cap(&self, world: &mut World) {
         let cluster = world.checker.newest_state();
         let group_state = cluster.groups().get(&group());
-        let limit = group_state.map(|group| group.planned_limit(cluster.level()));
+        let limit = group_state.map(|group| group.planned_limit());
         if let Some(Err(_)) = limit {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);
@@ -340,7 +340,6 @@ impl RunDriver {
         let group_state = world.checker.newest_state().groups().get(&group());
         let member = group_state.and_then(|it| it.members.get(&node));
         if member.is_some_and(|it| it.state == MemberState::Quarantined) {
-            self.back_from_quarantine.insert(host);
             let (node, operator_host) =
                 (world.hosts[host].config.name.clone(), self.random_operator_host(world));
             let (group, admin) = (group(), "ann".to_owned());

@@ -15,7 +15,7 @@ use crate::report::tally::count;
 const TRIES_MAX: u32 = 40;
 
 impl World {
-    /// Stores a release on a host, as `baton seed` does.
+    /// Stores a release on a host, as `baton release seed` does.
     pub(crate) fn seed(&mut self, host: Host, release: SimulatedRelease) {
         self.note(&format!("host {host} seeds {:?}", release.signed.id()));
         let event = self.hosts[host].store.seed(&release);

@@ -286,7 +286,7 @@ impl Scenario {
             (policy.stages, policy.soak) = (Some(vec![25, 100]), Some(Duration::from_secs(40)));
             policy.gates = Some(vec![name("approval")]);
         }
-        let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
+        let level = if self.upgrades { Level::PREVIOUS } else { Level::HIGHEST };
         let (balancer, hooks) = (
             self.balancer.map(|host| BalancerParams::haproxy(host, self.users.clone(), seed)),
             self.hooks,

@@ -182,7 +182,7 @@ fn run_to_end(
         shape.draw_slots(seed);
     }
     if options.upgrades {
-        (shape.level, shape.has_quick_level_rise) = (Level::LOWEST, seed.is_multiple_of(2));
+        (shape.level, shape.has_quick_level_rise) = (Level::PREVIOUS, seed.is_multiple_of(2));
     }
     if options.jobs {
         shape.job_timeout = Some(JOB_TIMEOUT);

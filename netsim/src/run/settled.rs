@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use baton_base::level::Level;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::canary::Weight;
 use baton_rollout::cluster::group::MemberState;
@@ -61,18 +60,13 @@ impl RunDriver {
                         cluster.applied()
                     ));
                 }
-                // Below the fourth compatibility level, a server that returns from quarantine may
-                // keep an older release.
-                let expects_stable = has_finished
-                    && (cluster.level() >= Level::FOURTH
-                        || !self.back_from_quarantine.contains(&host));
                 if self.shape.is_witness(host) {
                     None
                 } else if self.shape.broken_new_server == Some(host) {
                     let is_running = machine.service.release().is_some();
                     (!is_running).then(|| format!("host {host} has not started any release"))
                 } else {
-                    server_mismatch(cluster, host, machine, expects_stable)
+                    server_mismatch(cluster, host, machine, has_finished)
                 }
             },
         )

@@ -37,7 +37,7 @@ impl TurnCommand {
         }));
         let plan = match kind {
             MaintenanceKind::Upgrade => TurnPlan::for_daemons(servers),
-            _ => TurnPlan::for_services(servers, state.limit(cluster.level()).ok()),
+            _ => TurnPlan::for_services(servers, state.limit().ok()),
         };
         Some(Self { kind, plan, progress: WorkflowProgress::default() })
     }

@@ -360,7 +360,7 @@ impl<'a> ScaleRun<'a> {
         let is_done = self.is_done();
         let cluster =
             self.leader_daemon().map(|daemon| daemon.cluster().clone()).unwrap_or_default();
-        let limit = cluster.groups().get(&group()).map(|group| group.limit(cluster.level()));
+        let limit = cluster.groups().get(&group()).map(|group| group.limit());
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
         let HostTraffic { sent, received } = self.world.meter.host_traffic(self.leader);
         let total_frames =

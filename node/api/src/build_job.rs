@@ -46,10 +46,9 @@ impl BuildMessage {
 /// Every request is safe to retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BuildJobRequest {
-    /// Asks which of these chunks are missing. Like `Put`, it is only for uploads below level 7.
+    /// The first call of an outdated client. It and the next variant keep the numbers of the others.
     Offer(Vec<ChunkHash>),
-    /// Uploads chunks.
-    Put(Vec<serde_bytes::ByteBuf>),
+    Unused,
     /// Starts a job, or returns the existing job for an identical submission.
     Submit(BuildSubmission),
     /// Asks for the state of a job, and its output from this offset on.

@@ -1,9 +1,7 @@
-//! Rewrites legacy command names and terms in messages to the ones that the help and the manual
-//! use.
+//! Rewrites the command names and terms in stored messages to the ones that the manual uses.
 //!
-//! Members of all versions must store identical text for a rejection or a pause, so the replicated
-//! state and fixed JSON values keep the legacy names. Those commands still work, but the help does
-//! not list them.
+//! During an upgrade, this release and the previous one must store identical text for a rejection or
+//! a pause, so the replicated state has names that no command has.
 
 const REPLACEMENTS: &[(&str, &str)] = &[
     ("baton credential", "baton key"),
@@ -23,7 +21,6 @@ const REPLACEMENTS: &[(&str, &str)] = &[
     ("the order that raises the level", "the command that turns the new features on"),
     ("no node reads one for", "baton is not connected to one for"),
     ("no node reads its balancer", "baton is not connected to its balancer"),
-    ("the mesh is below level 4", "the features of baton 0.4 (level 4) are not turned on"),
 ];
 
 /// Returns the text as it is shown to admins.

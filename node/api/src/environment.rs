@@ -35,7 +35,6 @@ pub enum ServiceEnvironment {
         /// Environment variables of the release.
         variables: BTreeMap<String, String>,
         /// File with the variables of the group, as a JSON object. Only the daemon's user can read it.
-        #[serde(default)]
         secrets_file: Option<PathBuf>,
     },
 }

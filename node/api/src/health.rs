@@ -29,22 +29,16 @@ pub struct NodeHealth {
     /// Free bytes on the disk with the data directory, if known.
     pub disk_free_bytes: Option<u64>,
     /// Number of files that can still be made on that disk, if it has such a limit.
-    #[serde(default)]
     pub disk_free_inodes: Option<u64>,
     /// Whether the web page shows the mesh without a sign-in.
-    #[serde(default)]
     pub has_open_page: bool,
     /// IP addresses of the machine.
-    #[serde(default)]
     pub addresses: Vec<IpAddr>,
     /// Address that NAT gives the machine, if `init` or `server add` has found one.
-    #[serde(default)]
     pub external_address: Option<IpAddr>,
     /// Address on which the daemon listens for other nodes.
-    #[serde(default)]
     pub listen: Option<SocketAddr>,
     /// Members that have accepted a new connection from this node, and proved their keys.
-    #[serde(default)]
     pub reached: Vec<String>,
     /// Members that accept no new connection from this node.
     pub unreachable: Vec<UnreachableMember>,
@@ -53,67 +47,46 @@ pub struct NodeHealth {
     /// Problems of the load balancer beside this node.
     pub balancer: Vec<BalancerProblem>,
     /// Lines in the configuration of that balancer which work against baton.
-    #[serde(default)]
     pub remarks: Vec<BalancerWarning>,
     /// Sources that this node follows.
-    #[serde(default)]
     pub followers: Vec<FollowerState>,
     /// Version of baton.
-    #[serde(default)]
     pub version: String,
     /// Destinations to which this node fails to send notifications, each with the error.
-    #[serde(default)]
     pub undelivered: Vec<String>,
     /// Groups whose service on this node is an adopted unit.
-    #[serde(default)]
     pub adopted: Vec<GroupName>,
     /// Problems in the `env_file` and the `env_command` of each group.
-    #[serde(default)]
     pub variables: BTreeMap<GroupName, Vec<VariablesProblem>>,
     /// Disks on which baton, the services or the balancer write.
-    #[serde(default)]
     pub disks: Vec<Disk>,
     /// Whether the node cannot write its state for lack of room.
-    #[serde(default)]
     pub lacks_room: bool,
     /// Damage that waits for its repair, by the service and version of its release.
-    #[serde(default)]
     pub damaged_releases: BTreeMap<String, String>,
     /// Files that differ from their release, by an edit or a fault of the disk.
-    #[serde(default)]
     pub differing_files: Vec<DifferingFile>,
     /// Reasons why this node may not take part in some groups of its configuration.
-    #[serde(default)]
     pub refused_groups: Vec<String>,
     /// Whether the package's timer for reboots is enabled.
-    #[serde(default)]
     pub reboots_by_timer: bool,
     /// Groups whose unit of `baton follow` does not run.
-    #[serde(default)]
     pub stopped_followers: Vec<GroupName>,
     /// Groups whose release has turned the visit off.
-    #[serde(default)]
     pub unvisited: Vec<GroupName>,
     /// Fault of nginx for each group for which it has logged three within two minutes.
-    #[serde(default)]
     pub nginx_faults: BTreeMap<GroupName, String>,
     /// Error of each destination to which this node fails to send notifications.
-    #[serde(default)]
     pub notification_errors: BTreeMap<String, String>,
     /// Files and programs that each group needs here, and that are missing or differ.
-    #[serde(default)]
     pub drift: BTreeMap<GroupName, Vec<String>>,
     /// Static and PHP sites of this server whose nginx does not run.
-    #[serde(default)]
     pub stopped_sites: Vec<GroupName>,
     /// Units that the server needs, and that would not start at its next boot.
-    #[serde(default)]
     pub disabled_units: Vec<String>,
     /// Most frequent error in the output of each service that has an alarm.
-    #[serde(default)]
     pub frequent_errors: BTreeMap<GroupName, FrequentError>,
     /// Setup that the mesh does not have.
-    #[serde(default)]
     pub local_setup: LocalSetup,
 }
 
@@ -207,10 +180,8 @@ pub struct ServiceProblem {
     /// Whether the service was ready before on this node.
     pub was_ready: bool,
     /// Whether the process takes connections, and does not answer in time.
-    #[serde(default)]
     pub hangs: bool,
     /// Unit that systemd has given up.
-    #[serde(default)]
     pub failed_unit: Option<String>,
 }
 
@@ -221,7 +192,6 @@ pub struct BalancerProblem {
     /// Name of the group.
     pub group: String,
     /// Program of the balancer.
-    #[serde(default)]
     pub balancer: crate::balancer_kind::BalancerKind,
     /// Description.
     pub fault: BalancerFault,
@@ -267,10 +237,8 @@ pub enum BalancerFault {
         /// Name of the server.
         server: String,
         /// Address that HAProxy has for the server.
-        #[serde(default)]
         address: Option<IpAddr>,
         /// Ports that the balancer needs there.
-        #[serde(default)]
         ports: Vec<u16>,
     },
     /// The node does not change the backend as the group would have it.
@@ -300,8 +268,7 @@ pub struct UnreachableMember {
     pub address: String,
     /// Result of the attempt.
     pub failure: DialFailure,
-    /// The same result in more detail. Nodes before level 7 do not report it.
-    #[serde(default)]
+    /// The same result in more detail.
     detail: Option<ConnectionFailure>,
 }
 
@@ -350,10 +317,8 @@ pub struct FollowerState {
     /// Reason why the latest push cannot be deployed, in one line. All members can read it, so it has no output of a build.
     pub obstacle: Option<String>,
     /// Whether pushes have waited for another group for half an hour.
-    #[serde(default)]
     pub is_held_up: bool,
     /// Source and options with which another server would follow the same, without any credentials.
-    #[serde(default)]
     pub arguments: Vec<String>,
 }
 

@@ -22,7 +22,6 @@ pub mod export;
 pub mod health;
 pub mod http_client;
 mod leader_query;
-mod legacy_requests;
 pub mod monitoring;
 pub mod output;
 pub mod problem;

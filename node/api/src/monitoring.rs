@@ -1,6 +1,5 @@
 //! Response types for monitoring: events, test notifications, and sign-in links for the web page.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 use baton_base::time::UnixTime;
@@ -8,7 +7,19 @@ use baton_rollout::monitor::event::MonitorEvent;
 use serde::{Deserialize, Serialize};
 
 /// Number of an event on one node. Later events have higher ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct EventId(pub u64);
@@ -17,12 +28,6 @@ impl EventId {
     /// Returns when this node detected the event.
     pub fn detected_at(self) -> UnixTime {
         UnixTime(self.0 / 1_000)
-    }
-}
-
-impl fmt::Display for EventId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -1,28 +1,12 @@
 //! Request and response bodies for clients outside the mesh, such as a laptop or a CI job, which
 //! authenticate with a signing key.
 
-use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::id::{GroupName, NodeId};
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::Bitmap;
 use baton_rollout::cluster::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 
 use crate::output::OutputQuery;
-
-/// Response to a client that offers to upload a release.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum OfferResponse {
-    /// The mesh has this release, or another one of the same version and commit. Nothing is to be
-    /// uploaded.
-    Known {
-        /// Release that the mesh has.
-        release: ReleaseId,
-        /// Whether it has the same files as the offered one.
-        is_identical: bool,
-    },
-    /// These of the release's distinct chunks are missing.
-    Missing(Bitmap),
-}
 
 /// Asks the server to draft a deploy command, which the client then signs.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -14,7 +14,6 @@ use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::cluster::policy::PolicyChange;
 use serde::{Deserialize, Serialize};
 
-use super::legacy_requests;
 use super::monitoring::EventId;
 
 /// Request without parameters of its own.
@@ -39,7 +38,6 @@ pub struct FetchRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RestartRequest {
     /// Only node to restart; without it, the whole group is.
-    #[serde(default)]
     pub node: Option<NodeName>,
     /// Person who acts.
     pub person: String,
@@ -54,7 +52,7 @@ pub struct DeployRequest {
     /// Version or id of the release.
     pub release: String,
     /// Condition under which the group takes the release: `forward`, `once` or `back`.
-    #[serde(default, alias = "back", deserialize_with = "legacy_requests::direction")]
+    #[serde(default)]
     pub direction: RolloutDirection,
     /// Id of a rollout, such as `r7`. The request is refused unless that is the group's last rollout. `r0` stands for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,13 +78,10 @@ pub struct PlanRequest {
     #[serde(default)]
     pub allow_downtime: bool,
     /// Version or id of a release.
-    #[serde(default)]
     pub release: Option<String>,
     /// Directory or release file on this machine, instead of a release.
-    #[serde(default)]
     pub directory: Option<PathBuf>,
     /// Service of the directory's release; without it, the one that `baton.toml` names.
-    #[serde(default)]
     pub service: Option<ServiceName>,
 }
 
@@ -95,22 +90,16 @@ pub struct PlanRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SeedRequest {
     /// Path on this machine.
-    #[serde(alias = "directory")]
     pub source: PathBuf,
     /// Service of the release; without it, the one that `baton.toml` names.
-    #[serde(default)]
     pub service: Option<ServiceName>,
     /// Version of the release; without it, one is made from the time.
-    #[serde(default)]
     pub version: Option<Version>,
     /// Commit from which the directory comes, if known.
-    #[serde(default)]
     pub origin: Option<Origin>,
     /// Inputs of the build that has made the directory, if any.
-    #[serde(default)]
     pub build: Option<BuildRecord>,
     /// Build job whose key signs the release, instead of the key of this server.
-    #[serde(default)]
     pub job: Option<u64>,
     /// Whether the directory has no `baton.toml`, and is released as plain files. It needs `service`.
     #[serde(default)]
@@ -234,12 +223,10 @@ pub struct OverrideRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MaintenanceRequest {
     /// Server to take out of service; without it, the one that is asked.
-    #[serde(default)]
     pub node: Option<NodeName>,
     /// Command to run, or another description of the work.
     pub work: String,
     /// Kind of the work. Without it, work that begins with "upgrade of baton to " is an upgrade.
-    #[serde(default)]
     pub kind: Option<MaintenanceKind>,
     /// Whether the work is a reboot of the server that is asked. The next boot ends the maintenance.
     #[serde(default)]
@@ -253,10 +240,8 @@ pub struct MaintenanceRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct WorkReport {
     /// Server of the maintenance; without it, the one that is asked.
-    #[serde(default)]
     pub node: Option<NodeName>,
     /// Maintenance to report about; without it, the present one.
-    #[serde(default)]
     pub maintenance: Option<MaintenanceId>,
     /// New state.
     pub state: WorkState,
@@ -277,15 +262,35 @@ pub struct QuarantineRequest {
 }
 
 /// Request to change the policy of a group.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GroupRequest {
     /// Settings to change. Those that are left out stay as they are.
+    #[serde(deserialize_with = "read_policy_change")]
     pub change: PolicyChange,
     /// Person who acts.
     #[serde(default)]
     pub person: String,
+}
+
+/// Accepts the same spellings as the options of `baton group set`: choices in upper or lower case,
+/// and `max_unavailable` as a number.
+fn read_policy_change<'de, D: serde::Deserializer<'de>>(
+    input: D,
+) -> Result<PolicyChange, D::Error> {
+    use serde_json::Value;
+    let mut change = serde_json::Map::deserialize(input)?;
+    for (key, value) in &mut change {
+        match (key.as_str(), &*value) {
+            ("strategy" | "on_failure", Value::String(text)) => {
+                *value = text.trim().to_ascii_lowercase().replace('_', "-").into()
+            }
+            ("max_unavailable", Value::Number(count)) => *value = count.to_string().into(),
+            _ => {}
+        }
+    }
+    PolicyChange::deserialize(Value::Object(change)).map_err(serde::de::Error::custom)
 }
 
 /// Answer to a request that was carried out.
@@ -295,7 +300,6 @@ pub struct Accepted {
     /// Id of the rollout that the request has started or steered, if any.
     pub rollout: Option<String>,
     /// Id of the maintenance that the request has started or changed, if any.
-    #[serde(default)]
     pub maintenance: Option<MaintenanceId>,
     /// Whether the servers obey already, and the mesh records the change once it has a quorum.
     #[serde(default)]
@@ -339,4 +343,20 @@ pub struct SuspensionRequest {
     pub reason: Option<String>,
     /// Person who acts.
     pub person: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn settings_accept_the_spellings_of_the_command_line() {
+        let read = |change| from_value::<GroupRequest>(json!({"change": change})).unwrap().change;
+        assert_eq!(
+            read(json!({"strategy": "Blue_Green", "max_unavailable": 2})),
+            read(json!({"strategy": "blue-green", "max_unavailable": "2"}))
+        );
+    }
 }

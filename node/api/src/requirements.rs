@@ -49,7 +49,7 @@ pub struct RequirementsRequest {
     pub demands: Option<ReleaseRequirements>,
 }
 
-/// Answers of the servers. One that is silent, or has an older baton, says nothing.
+/// Answers of the servers. One that is silent says nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schemas", schemars(rename = "Lacking"))]

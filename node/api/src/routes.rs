@@ -24,7 +24,7 @@ use super::health::MeshHealth;
 use super::monitoring::{NotificationTestResult, NumberedEvent, SignInLink};
 use super::output::{OutputPage, OutputQuery};
 use super::remote_request::{
-    CommandDraft, DraftRequest, LogSources, OfferResponse, RemoteOutputRequest, RemotePlanRequest,
+    CommandDraft, DraftRequest, LogSources, RemoteOutputRequest, RemotePlanRequest,
 };
 use super::request::{
     Accepted, ActionRequest, AdminRequest, CredentialRequest, DeployRequest, EventsQuery,
@@ -322,14 +322,4 @@ pub fn upload_sources() -> ApiRoute<StreamedBody, UploadResponse> {
     let summary =
         "Pass uploaded sources on to the server that builds. The content is only for baton itself";
     ApiRoute::new(Method::POST, "/v1/builders/{group}/uploads", summary)
-}
-
-/// Asks which chunks of a release are missing, as clients below level 7 do.
-pub fn legacy_offer() -> ApiRoute<StreamedBody, OfferResponse> {
-    ApiRoute::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
-}
-
-/// Uploads a release file, as clients below level 7 do.
-pub fn legacy_upload() -> ApiRoute<StreamedBody, SeedResult> {
-    ApiRoute::new(Method::POST, "/v1/releases", "Upload a release file")
 }

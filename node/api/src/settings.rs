@@ -37,7 +37,6 @@ pub struct DefinitionRequest {
     /// Whether each server is meant to have its own files in `persist`.
     pub separate_files: Option<bool>,
     /// Further paths in containers whose databases a deployment may discard. An empty list revokes all.
-    #[serde(default)]
     pub disposable: Option<BTreeSet<String>>,
     /// Further servers.
     #[serde(default)]
@@ -186,7 +185,7 @@ impl SettingsView {
     }
 }
 
-/// Effect of a group's settings on its servers. A server that does not answer, or has an older baton, says nothing.
+/// Effect of a group's settings on its servers. A server that does not answer says nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schemas", schemars(rename = "Effects"))]
@@ -207,7 +206,6 @@ pub struct SettingsEffects {
     #[serde(default)]
     pub local_data: Vec<String>,
     /// Values of an adopted or converted group, if its servers have answered.
-    #[serde(default)]
     pub adopted: Option<AdoptedLayout>,
 }
 

@@ -55,14 +55,16 @@ pub enum UploadResponse {
     DiskFull(String),
 }
 
+/// Response to an upload in a form that this version does not take.
+pub const OUTDATED_CLIENT: &str =
+    "the servers take uploads only from baton 0.7 and later. Upgrade baton on this machine";
+
 /// Reason why an upload has not ended, by what the client can do about it.
 #[derive(Debug)]
 pub enum UploadError {
     /// The connection was lost or the server is busy, so the upload can resume.
     Interrupted(CommandError),
     DiskFull(CommandError),
-    /// The server or its mesh is too old for these messages.
-    Unsupported(CommandError),
     Failed(CommandError),
 }
 
@@ -76,7 +78,6 @@ impl From<UploadError> for CommandError {
     fn from(error: UploadError) -> Self {
         let (UploadError::Interrupted(error)
         | UploadError::DiskFull(error)
-        | UploadError::Unsupported(error)
         | UploadError::Failed(error)) = error;
         error
     }

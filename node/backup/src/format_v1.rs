@@ -1,178 +1,62 @@
-//! Migrates a data directory from format 1, which commit 7cfe56c wrote.
-//!
-//! One server, the founder, turns its state into the start of a new log. Every other server keeps
-//! its key and its releases, and replicates that log. The file `mesh` is replaced last, so that no
-//! daemon starts on a half-migrated directory.
+//! The parts of a data directory in format 1 that lie outside of its state: the file `mesh`, the
+//! headers of releases, and the running shims.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::codec;
-use baton_base::disk::{DiskKey, Write};
-use baton_base::id::{MeshId, MeshName, NodeId};
-use baton_mesh::consensus::LogEntry;
+use baton_base::id::{LogIndex, MeshId};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::MeshContacts;
-use baton_rollout::format_v1::{self, ClusterStateV1};
+use baton_mesh::trust::token::{KnownVoters, MeshContacts};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::format_v1;
 use baton_spec::service::ProcessSpec;
 use data_encoding::HEXLOWER;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
-use super::{
-    MeshRestoreError, create_private_directory, io_error, set_aside, unreadable,
-    write_initial_state,
-};
+use super::{MeshRestoreError, io_error, unreadable};
 use baton_host::keys::mesh_file_v1::MeshFileV1;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{self, Store};
-use baton_node::state_db::{self, STATE_FILE};
 use baton_service::shim::SOCKET_FILE;
 use baton_service::shim::message::write_frame;
-
-/// Subdirectory of the data directory that keeps the old files.
-const OLD_FILES_DIR: &str = "format-1";
 
 /// Time for a shim to respond, on top of its service's stop timeout.
 const SHIM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub struct MigrationSummary {
-    pub mesh: MeshName,
-    /// Whether this server starts the new log.
-    pub is_founder: bool,
-    /// Groups whose services were stopped. The daemon starts them again.
-    pub stopped_groups: Vec<String>,
-    /// Number of commands in the old log after its last saved state. They are not migrated.
-    pub lost_commands: usize,
-    /// Directory with the old files.
-    pub old_files: PathBuf,
-}
-
-/// Migrates a data directory, or returns `None` if it is not in format 1. Refuses to lose commands
-/// unless `skip_catch_up` is set.
-///
-/// # Errors
-/// A file is damaged, a daemon is running, or the disk fails. Everything is read before anything is
-/// changed.
-pub async fn migrate(
-    dir: &Path,
-    run_dir: &Path,
-    skip_catch_up: bool,
-) -> Result<Option<MigrationSummary>, MeshRestoreError> {
-    let (mesh_path, old_files) = (dir.join("mesh"), dir.join(OLD_FILES_DIR));
-    let text = std::fs::read_to_string(&mesh_path).map_err(io_error(&mesh_path))?;
+/// Returns the file `mesh`, converted, if it is in format 1.
+pub(crate) fn read_mesh_file(dir: &Path) -> Result<Option<MeshFile>, MeshRestoreError> {
+    let path = dir.join("mesh");
+    // The reader of today's format reports a file that cannot be read.
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
     let Ok(MeshFileV1 { mesh, name, bootstrap, certificate }) = toml::from_str(&text) else {
-        return MeshFile::read_mesh_id(dir).map(|_| None).map_err(Into::into);
+        return Ok(None);
     };
-    let certificate = HEXLOWER.decode(certificate.as_bytes()).map_err(unreadable(&mesh_path))?;
-    let certificate = codec::decode(&certificate).map_err(unreadable(&mesh_path))?;
-    let store = Store::open(dir)?;
-    let OldDatabase { state, mut writes, lost_commands } = read_old_database(dir, &old_files)?;
-    let root = keys::load(dir, KeyFile::Root)?.filter(|root| MeshId(root.public()) == mesh);
-    let node = keys::load(dir, KeyFile::Node)?.map(|key| NodeId(key.public()));
-    // Several servers may have the root key, but only one may start the log.
-    let voters = state.trusted_voters();
-    let is_founder = node == voters.nodes.first().copied();
-    if is_founder && root.is_none() {
-        let path = KeyFile::Root.path(dir);
-        let text = format!(
-            "this server begins the new log, and needs the root key: put it at {}",
-            path.display()
-        );
-        return Err(MeshRestoreError::Refused(text));
-    }
-    let (root, lost_commands) = if is_founder { (root, lost_commands) } else { (None, 0) };
-    if lost_commands > 0 && !skip_catch_up {
-        return Err(MeshRestoreError::Refused(format!(
-            "the old daemon has not saved the effect of the last {lost_commands} commands of its log. Let it run for ten seconds in \
-             which nothing happens, stop it, and repeat this. To go on without these commands: --as-is"
-        )));
-    }
-    let headers = read_headers(dir)?;
-    let signer = root.as_ref().map(|root| founder_signer(dir, root)).transpose()?;
-
-    create_private_directory(&old_files)?;
-    store::write_atomically(&old_files.join("mesh"), text.as_bytes())?;
-    set_aside(dir, &[STATE_FILE, "founded"], &old_files)?;
-    let cluster = match &signer {
-        Some(signer) => state.for_founder(signer),
-        None => state.for_member(),
-    };
-    for (path, old_bytes, unsigned_header) in headers {
-        let backup = old_files.join(format!("header-{}", unsigned_header.id()));
-        let signed = cluster
-            .releases()
-            .get(&unsigned_header.id())
-            .map_or(&unsigned_header, |registered| &registered.signed);
-        store::write_atomically(&backup, &old_bytes)?;
-        store::write_atomically(&path, &codec::encode(signed))?;
-    }
-    let contacts = match signer {
-        Some(_) => write_initial_state(dir, &cluster).map(|()| MeshContacts::default())?,
-        None => {
-            writes.push((DiskKey::ClusterState, Some(codec::encode(&cluster).into())));
-            MeshContacts { addresses: bootstrap, voters }
-        }
-    };
-    state_db::replace(&dir.join(STATE_FILE), writes)?;
-    // Reopen the store, because it scans for releases only when it is opened.
-    drop(store);
-    let store = Store::open(dir)?;
-    let mut stopped_groups = Vec::new();
-    for group in cluster.groups().keys() {
-        let process_spec = run_settings(&store, group.as_str());
-        if stop_old_shim(&run_dir.join(group.as_str()), process_spec).await? {
-            stopped_groups.push(group.to_string());
-        }
-    }
-    MeshFile { mesh, name: name.clone(), certificate, contacts, is_admitted: true }.store(dir)?;
-    Ok(Some(MigrationSummary { mesh: name, is_founder, stopped_groups, lost_commands, old_files }))
+    let certificate = HEXLOWER.decode(certificate.as_bytes()).map_err(unreadable(&path))?;
+    let certificate = codec::decode(&certificate).map_err(unreadable(&path))?;
+    let contacts = MeshContacts { addresses: bootstrap, ..MeshContacts::default() };
+    Ok(Some(MeshFile { mesh, name, certificate, contacts, is_admitted: true }))
 }
 
-struct OldDatabase {
-    state: ClusterStateV1,
-    /// Journals and addresses, converted to the current format.
-    writes: Vec<Write>,
-    lost_commands: usize,
-}
-
-fn read_old_database(dir: &Path, old_files: &Path) -> Result<OldDatabase, MeshRestoreError> {
-    let moved_path = old_files.join(STATE_FILE);
-    let path = if moved_path.exists() { moved_path } else { dir.join(STATE_FILE) };
-    if !path.exists() {
-        let text = "this server has never been a member of its mesh: remove the file mesh, and join with a new token";
-        return Err(MeshRestoreError::Refused(text.to_owned()));
-    }
-    let records = state_db::read_copy(&path)?;
-    let state = records
-        .get(&DiskKey::ClusterState)
-        .ok_or_else(|| unreadable(&path)("it has no state of the mesh"))?;
-    let state = ClusterStateV1::decode(state).map_err(unreadable(&path))?;
-    let (mut writes, mut lost_commands) = (Vec::new(), 0);
-    for (key, value) in records {
-        match key {
-            DiskKey::Journal(_) => {
-                let journal = format_v1::decode_journal(&value).map_err(unreadable(&path))?;
-                writes.push((key, Some(codec::encode(&journal).into())));
-            }
-            DiskKey::AddressBook => writes.push((key, Some(value))),
-            DiskKey::Entry(index) if index > state.applied => {
-                let entry: LogEntry = codec::decode(&value).map_err(unreadable(&path))?;
-                lost_commands += usize::from(entry.command().is_some());
-            }
-            _ => {}
-        }
-    }
-    Ok(OldDatabase { state, writes, lost_commands })
+/// Stores the converted file `mesh`. No daemon starts until then, so this is the last step.
+pub(crate) fn store_mesh_file(
+    dir: &Path,
+    mut file: MeshFile,
+    state: &ClusterState,
+) -> Result<(), MeshRestoreError> {
+    let nodes = state.founder().into_iter().chain(state.voters().voters.values().copied());
+    file.contacts.voters = KnownVoters { as_of: LogIndex(1), nodes: nodes.collect() };
+    Ok(file.store(dir)?)
 }
 
 type OldHeader = (PathBuf, Vec<u8>, SignedHeader);
 
 /// Returns the path, the raw bytes and the parsed header of each header file that is still in
 /// format 1.
-fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, MeshRestoreError> {
+pub(crate) fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, MeshRestoreError> {
     let mut headers = Vec::new();
     for path in store::header_files(dir)? {
         let bytes = std::fs::read(&path).map_err(io_error(&path))?;
@@ -183,6 +67,40 @@ fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, MeshRestoreError> {
         }
     }
     Ok(headers)
+}
+
+/// Rewrites the headers. A server with the root key signs them, and the others get the signatures from
+/// the new log.
+pub(crate) fn convert_headers(
+    (dir, old_files): (&Path, &Path),
+    headers: Vec<OldHeader>,
+    root: Option<&SecretKey>,
+    state: &mut ClusterState,
+) -> Result<(), MeshRestoreError> {
+    if let Some(root) = root {
+        state.sign_unsigned_releases(&founder_signer(dir, root)?);
+    }
+    for (path, old_bytes, unsigned) in headers {
+        let signed = state.releases().get(&unsigned.id()).map_or(&unsigned, |it| &it.signed);
+        store::write_atomically(&old_files.join(format!("header-{}", unsigned.id())), &old_bytes)?;
+        store::write_atomically(&path, &codec::encode(signed))?;
+    }
+    Ok(())
+}
+
+/// Stops the services that old shims run, and returns their groups.
+pub(crate) async fn stop_services(
+    store: &Store,
+    run_dir: &Path,
+    state: &ClusterState,
+) -> Result<Vec<String>, MeshRestoreError> {
+    let mut stopped_groups = Vec::new();
+    for group in state.groups().keys().map(ToString::to_string) {
+        if stop_old_shim(&run_dir.join(&group), run_settings(store, &group)).await? {
+            stopped_groups.push(group);
+        }
+    }
+    Ok(stopped_groups)
 }
 
 /// Gives the founder's release key a credential, so that it can also sign operator commands.

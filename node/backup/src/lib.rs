@@ -3,16 +3,16 @@
 //!
 //! - [`archive`]: the file that `baton export` writes to a [`destination`].
 //! - [`import`]: founds a new mesh from an archive, and moves the old mesh's servers over.
-//! - [`format_v1`]: migrates a data directory from format 1.
+//! - [`migration`]: brings a data directory of an old release to today's format.
 //!
-//! The founder, which is the server that starts the new log, gets an initial state. The old files
-//! are moved to a separate directory. The store's lock ensures that no daemon runs meanwhile. Every
+//! The old files are kept in a separate directory. The store's lock ensures that no daemon runs meanwhile. Every
 //! step can be repeated after a crash.
 
 pub mod archive;
 pub mod destination;
-pub mod format_v1;
+mod format_v1;
 pub mod import;
+pub mod migration;
 
 use std::path::Path;
 

@@ -27,10 +27,10 @@ pub(crate) async fn query_agent(
     let Some(agent) = agent else {
         return (AgentCheckResponse::Unknown(AgentCheckState::Missing), None);
     };
-    let query = async |suffix: &str| {
+    let query = async {
         let started = Instant::now();
         let (mut stream, mut response) = (TcpStream::connect(agent).await?, String::new());
-        stream.write_all(format!("{instance}{suffix}\n").as_bytes()).await?;
+        stream.write_all(format!("{instance}{RELEASE_QUERY_SUFFIX}\n").as_bytes()).await?;
         // If this daemon stalled before sending the instance name, the agent may have responded
         // without it, about another instance.
         if started.elapsed() > PROBE_TIMEOUT {
@@ -38,12 +38,7 @@ pub(crate) async fn query_agent(
         }
         stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.map(|_| response)
     };
-    let mut result = timeout(PROBE_TIMEOUT, query(RELEASE_QUERY_SUFFIX)).await;
-    // An agent of baton 0.5 does not respond to a query with the suffix, so ask again without it.
-    if matches!(&result, Ok(Ok(response)) if response.is_empty()) {
-        result = timeout(PROBE_TIMEOUT, query("")).await;
-    }
-    let Ok(Ok(response)) = result else {
+    let Ok(Ok(response)) = timeout(PROBE_TIMEOUT, query).await else {
         return (AgentCheckResponse::Unknown(AgentCheckState::Unreachable), None);
     };
     let (state, release) = response.split_once('\n').unwrap_or((&response, ""));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-use baton_host::processes::{self, sockets, status};
+use baton_host::processes::{self, sockets};
 use baton_host::tcp_table;
 
 /// Returns the ids of all HAProxy processes, including those in containers.
@@ -89,11 +89,14 @@ impl OldProcesses {
     ) -> BTreeMap<SocketAddr, u32> {
         if self.current_pid.replace(current_pid) != Some(current_pid) {
             // In a container, a process reports the id from its own namespace.
-            let is_current = |id: &u32| *status(*id, "NSpid").last().unwrap_or(id) == current_pid;
+            let is_current = |id: &u32| {
+                let inner = processes::status(*id).ok().and_then(|it| it.nspid?.pop());
+                inner.map_or(*id, i32::unsigned_abs) == current_pid
+            };
             let (current, others): (Vec<_>, Vec<_>) = pids().into_iter().partition(is_current);
             // The master process has no requests. Skipping it means that nothing is read between
             // reloads.
-            let masters: Vec<_> = current.iter().flat_map(|id| status(*id, "PPid")).collect();
+            let masters: Vec<_> = current.iter().filter_map(|id| processes::parent(*id)).collect();
             self.old_pids = others.into_iter().filter(|id| !masters.contains(id)).collect();
         }
         self.old_pids.retain(|process| is_haproxy(*process));

@@ -174,7 +174,7 @@ fn is_up(status: &str) -> bool {
 }
 
 fn truncate(mut state: String) -> String {
-    state.truncate(baton_base::text::boundary_before(&state, BALANCER_STATE_BYTES_MAX));
+    state.truncate(state.floor_char_boundary(BALANCER_STATE_BYTES_MAX));
     state
 }
 

@@ -3,7 +3,7 @@
 use baton_base::id::{GateName, GroupName, Version};
 
 use super::input::Input;
-use super::{DeployOptions, checks, job, plain, remote};
+use super::{DeployOptions, checks, plain, remote};
 use baton_api::client::ApiClient;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
@@ -69,7 +69,7 @@ pub async fn preview(
         problems.extend(checks::of_files(context, &group_plan, &source.path, source.is_commit));
         match remote {
             Some(_) if monorepo::may_build(source) => {
-                let builder = job::find_builder(context, group).await?.name;
+                let builder = context.client.builder(group).await?.name;
                 context.print_progress(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
             }
             Some(server) => remote::check(context, server, options, source)?,

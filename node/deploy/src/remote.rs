@@ -32,7 +32,7 @@ use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
 use baton_rollout::legacy_text::is_version_taken;
 use baton_source::{ReleaseSource, ci, definition};
-use baton_upload::{SentUpload, Upload, UploadObserver, UploadTransport, legacy};
+use baton_upload::{SentUpload, Upload, UploadObserver, UploadTransport};
 use tokio::sync::mpsc;
 
 /// Reads the key from the environment, and returns a client for the first of `servers` that
@@ -214,9 +214,6 @@ async fn send(
     let observer = UploadObserver { console: &*context.console, approve: &approve };
     let SentUpload { response, stats } = loop {
         match upload.send(&mut ReleaseTransport(&context.client), &observer).await {
-            Err(UploadError::Unsupported(_)) => {
-                break legacy::send_release(upload, &context.client, &observer).await?;
-            }
             Err(UploadError::DiskFull(error)) if server.skip_current_server().await => {
                 warn_disk_full(context, &error)
             }

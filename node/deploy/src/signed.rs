@@ -101,8 +101,7 @@ impl SignedRelease {
         let directory = path.parent().filter(|parent| *parent != Path::new(""));
         let file = access::temporary_file(directory.unwrap_or(Path::new(".")), ".baton-sign-");
         let mut file = BufWriter::new(file.map_err(write_error)?);
-        self.upload
-            .write_release_file(&self.upload.all_chunks(), |bytes| file.write_all(&bytes))?;
+        self.upload.write_release_file(|bytes| file.write_all(&bytes))?;
         let file = file.into_inner().map_err(|error| write_error(error.into()))?;
         file.persist(path).map(drop).map_err(|error| write_error(error.into()))
     }

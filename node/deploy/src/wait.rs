@@ -75,8 +75,7 @@ async fn watch_rollout(
                 rollout_id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = exit_code(view.phase, view.back, view.paused_by_person) {
                     if exit == Exit::Done {
-                        // The rollout is done even if this request fails. An older daemon does not
-                        // support it.
+                        // The rollout is done even if this request fails.
                         view.sites = context.client.sites(group).await.unwrap_or_default();
                     }
                     reporter.finish(&view);

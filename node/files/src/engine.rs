@@ -1,7 +1,6 @@
 //! Runs a container engine, Docker or podman, through the commands that both support.
 
 use crate::access::FileAccess;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::str::FromStr;
@@ -25,11 +24,15 @@ const IMAGE_COPY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
 const CONTAINERD_CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, derive_more::Display,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum ContainerEngine {
     /// Docker, whose client talks to a daemon.
+    #[display("docker")]
     Docker,
+    #[display("podman")]
     Podman,
 }
 
@@ -39,14 +42,9 @@ impl ContainerEngine {
     /// Returns the absolute path of the engine's client, or an error if it is not installed. A bare
     /// name could resolve to a file in a release.
     pub fn executable(self) -> Result<PathBuf, String> {
-        let search_path = std::env::var_os("PATH").unwrap_or_default();
-        let directories =
-            std::env::split_paths(&search_path).chain(INSTALL_DIRECTORIES.map(PathBuf::from));
-        let paths = directories.map(|directory| directory.join(self.to_string()));
         // Prefer a package to a snap: Ubuntu's installer offers Docker as a snap, which stays when
         // the package is installed too.
-        let candidates = paths.filter(|path| path.is_absolute() && path.is_file());
-        candidates
+        crate::search_path::find_all(&self.to_string(), &[], &INSTALL_DIRECTORIES)
             .min_by_key(|path| is_snap(path))
             .ok_or_else(|| format!("{self} is not installed"))
     }
@@ -163,15 +161,6 @@ fn docker_storage(info: &str, containerd_config: &str) -> PathBuf {
     }
     let config = containerd_config.parse::<toml::Table>().unwrap_or_default();
     config.get("root").and_then(|it| it.as_str()).unwrap_or("/var/lib/containerd").into()
-}
-
-impl fmt::Display for ContainerEngine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Docker => "docker",
-            Self::Podman => "podman",
-        })
-    }
 }
 
 impl FromStr for ContainerEngine {

@@ -20,13 +20,11 @@ const SECRET_BYTES_MAX: u64 = 64 * 1024;
 /// # Errors
 /// The input is longer than [`SECRET_BYTES_MAX`], or is not UTF-8.
 pub fn read_secret(input: impl io::Read) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if input.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SECRET_BYTES_MAX {
-        return Err(io::Error::other(format!("it has more than {SECRET_BYTES_MAX} bytes")));
+    let text = crate::text_file::read_from(input, SECRET_BYTES_MAX)?;
+    match text.contains(crate::text_file::is_escaped_byte) {
+        true => Err(io::Error::other("it is no text in UTF-8. Save it in that encoding")),
+        false => Ok(text.trim_end().to_owned()),
     }
-    let text = String::from_utf8(bytes)
-        .map_err(|_| io::Error::other("it is no text in UTF-8. Save it in that encoding"))?;
-    Ok(text.trim_start_matches('\u{feff}').trim_end().to_owned())
 }
 
 /// Returns whether two files have the same content.

@@ -20,6 +20,7 @@ pub mod parallel;
 pub mod paths;
 pub mod remove;
 pub mod runnable;
+pub mod search_path;
 pub mod stamp;
 pub mod text_file;
 pub mod time_zone;

@@ -8,25 +8,37 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// An invalid byte is decoded to this code point plus the byte's value.
 const ESCAPE_BASE: u32 = 0x10_FE00;
 
 /// Reads a file of at most `bytes_max` bytes. A longer file is an error, because truncating it
-/// could change its meaning. UTF-16 is an error too.
+/// could change its meaning. UTF-16 is an error too. A byte order mark is dropped.
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
     read_from(File::open(path)?, bytes_max)
 }
 
 /// Like [`read`], for any input.
 pub fn read_from(input: impl Read, bytes_max: u64) -> io::Result<String> {
+    read_with_mark(input, bytes_max).map(|(mark_len, bytes)| decode(bytes.split_at(mark_len).1))
+}
+
+/// Like [`read`], but keeps a byte order mark, for a file that another program reads, too.
+pub fn read_verbatim(path: &Path, bytes_max: u64) -> io::Result<String> {
+    read_with_mark(File::open(path)?, bytes_max).map(|(_, bytes)| decode(&bytes))
+}
+
+/// Returns the length of the byte order mark, and all bytes.
+fn read_with_mark(input: impl Read, bytes_max: u64) -> io::Result<(usize, Vec<u8>)> {
     let mut bytes = Vec::new();
     if input.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
         return Err(io::Error::other(format!("it has more than {bytes_max} bytes")));
     }
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(io::Error::other("it is saved in UTF-16. Save it in UTF-8"));
+    match Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0)) {
+        (encoding, mark_len) if encoding == UTF_8 => Ok((mark_len, bytes)),
+        _ => Err(io::Error::other("it is saved in UTF-16. Save it in UTF-8")),
     }
-    Ok(decode(&bytes))
 }
 
 /// Like [`read`], for TOML. Invalid UTF-8 is accepted only in comments.

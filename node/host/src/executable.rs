@@ -19,10 +19,8 @@ pub fn environment() -> [(String, String); 2] {
 /// Searches `PATH` for an executable, and also the directories that distributions add only to
 /// root's `PATH`.
 pub fn find(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut directories: Vec<_> = std::env::split_paths(&path).collect();
-    directories.extend(["/usr/sbin", "/usr/local/sbin", "/snap/bin"].map(PathBuf::from));
-    directories.into_iter().map(|directory| directory.join(name)).find(|file| file.is_file())
+    baton_files::search_path::find_all(name, &[], &["/usr/sbin", "/usr/local/sbin", "/snap/bin"])
+        .next()
 }
 
 #[cfg(test)]

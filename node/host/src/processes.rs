@@ -1,9 +1,12 @@
 //! Information about this machine's processes, from `/proc` (proc(5)). A process may exit at any
-//! time, so every result is optional.
+//! time, so every call can fail.
 
 use std::collections::HashSet;
-use std::fs;
 use std::path::PathBuf;
+use std::{fs, io};
+
+use procfs_core::FromRead;
+use procfs_core::process::{Stat, Status};
 
 /// Bounds the walk up the process tree. If processes exit during the walk, their IDs could form a
 /// cycle.
@@ -17,22 +20,32 @@ pub fn all() -> Vec<u32> {
     ids
 }
 
-/// Returns the name of a process, which the kernel cuts to 15 bytes.
-pub fn name(process: u32) -> Option<String> {
-    let name = fs::read(format!("/proc/{process}/comm")).ok()?;
-    Some(String::from_utf8_lossy(&name).trim_end().replace(char::is_control, "?"))
+/// Parses one of a process's files. Its name, in some of them, need not be UTF-8.
+pub fn read<T: FromRead>(process: u32, file: &str) -> io::Result<T> {
+    let bytes = fs::read(format!("/proc/{process}/{file}"))?;
+    T::from_read(String::from_utf8_lossy(&bytes).as_bytes()).map_err(io::Error::other)
 }
 
-/// Returns the numbers in a line of `/proc/PID/status`, such as `Uid`.
-pub fn status(process: u32, key: &str) -> Vec<u32> {
-    let text = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
-    line.unwrap_or_default().split_whitespace().filter_map(|it| it.parse().ok()).collect()
+pub fn stat(process: u32) -> io::Result<Stat> {
+    read(process, "stat")
+}
+
+pub fn status(process: u32) -> io::Result<Status> {
+    read(process, "status")
+}
+
+/// Returns whether a process is dead, even if not reaped yet.
+pub fn has_exited(stat: &Stat) -> bool {
+    matches!(stat.state, 'Z' | 'X' | 'x')
+}
+
+/// Returns the name of a process, which the kernel cuts to 15 bytes.
+pub fn name(process: u32) -> Option<String> {
+    Some(stat(process).ok()?.comm.replace(char::is_control, "?"))
 }
 
 pub fn parent(process: u32) -> Option<u32> {
-    status(process, "PPid").first().copied().filter(|it| *it != 0)
+    u32::try_from(stat(process).ok()?.ppid).ok().filter(|it| *it != 0)
 }
 
 /// Returns the ancestors of a process, starting with its parent.
@@ -56,7 +69,7 @@ pub fn control_group(process: u32) -> Option<PathBuf> {
 pub fn sockets(process: u32) -> Option<HashSet<u64>> {
     let descriptors = match fs::read_dir(format!("/proc/{process}/fd")) {
         Ok(descriptors) => descriptors.flatten(),
-        Err(error) => return (error.kind() == std::io::ErrorKind::NotFound).then(HashSet::new),
+        Err(error) => return (error.kind() == io::ErrorKind::NotFound).then(HashSet::new),
     };
     let inode =
         |link: PathBuf| link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok();

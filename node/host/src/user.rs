@@ -3,7 +3,8 @@
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Stdio};
-use std::str::FromStr as _;
+
+use nix::unistd::{Uid, User};
 
 const NAME_BYTES_MAX: usize = 31;
 
@@ -44,18 +45,16 @@ pub fn preferred_id(user: &str) -> u32 {
 /// Returns the UID of a user, from any user database that the system is configured for. Fails if
 /// there is no such user.
 pub fn id(user: &str) -> io::Result<u32> {
-    run_id(user, "--user")?.parse().map_err(io::Error::other)
+    Ok(find(user)?.uid.as_raw())
 }
 
-/// Returns what `id` prints for a user with this option.
-fn run_id(user: &str, option: &str) -> io::Result<String> {
-    let output = Command::new("id").args([option, "--", user]).stdin(Stdio::null()).output()?;
-    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(io::Error::other(text(&output.stderr)))
-    }
+/// Looks up a user by name or by number.
+fn find(user: &str) -> io::Result<User> {
+    let entry = match user.parse() {
+        Ok(id) => User::from_uid(Uid::from_raw(id)),
+        Err(_) => User::from_name(user),
+    };
+    entry?.ok_or_else(|| io::Error::other(format!("'{user}': no such user")))
 }
 
 /// Returns whether a user exists and owns their home directory.
@@ -65,11 +64,8 @@ pub fn owns_home(user: &str) -> bool {
 
 /// Returns the home directory of a user, if it belongs to that user.
 pub fn owned_home(user: &str) -> Option<std::path::PathBuf> {
-    let output = Command::new("getent").args(["passwd", "--", user]).stdin(Stdio::null()).output();
-    let line =
-        String::from_utf8_lossy(&output.map(|it| it.stdout).unwrap_or_default()).into_owned();
-    let [_, _, id, _, _, home, ..] = Vec::from_iter(line.split(':'))[..] else { return None };
-    std::fs::metadata(home).is_ok_and(|home| id.parse() == Ok(home.uid())).then(|| home.into())
+    let User { uid, dir, .. } = find(user).ok()?;
+    std::fs::metadata(&dir).is_ok_and(|home| home.uid() == uid.as_raw()).then_some(dir)
 }
 
 /// Owner of a file, by ids.
@@ -83,10 +79,7 @@ pub struct Owner {
 impl Owner {
     /// Looks up the UID and primary GID of a user. Fails if there is no such user.
     pub fn from_name(user: &str) -> io::Result<Self> {
-        Ok(Self {
-            user: id(user)?,
-            group: run_id(user, "--group")?.parse().map_err(io::Error::other)?,
-        })
+        find(user).map(|it| Self { user: it.uid.as_raw(), group: it.gid.as_raw() })
     }
 }
 
@@ -95,8 +88,7 @@ impl Owner {
 pub struct ProcessUser {
     user: u32,
     group: u32,
-    /// Supplementary groups, separated by commas.
-    supplementary_groups: String,
+    supplementary_groups: Vec<u32>,
     /// The process that the IDs were read from, if any.
     process: Option<u32>,
 }
@@ -104,20 +96,11 @@ pub struct ProcessUser {
 impl ProcessUser {
     /// Returns the effective user and groups of a process. Fails if there is no such process.
     pub fn for_process(process: u32) -> io::Result<Self> {
-        let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-        let ids = |key: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(key));
-            line.unwrap_or_default().split_ascii_whitespace()
-        };
-        // The real id comes first, and the effective one second.
-        let effective_id = |key| {
-            let id = ids(key).nth(1).and_then(|id| u32::from_str(id).ok());
-            id.ok_or(io::ErrorKind::InvalidData)
-        };
-        let supplementary_groups = ids("Groups:").collect::<Vec<_>>().join(",");
+        let status = crate::processes::status(process)?;
+        let supplementary_groups = status.groups;
         Ok(Self {
-            user: effective_id("Uid:")?,
-            group: effective_id("Gid:")?,
+            user: status.euid,
+            group: status.egid,
             supplementary_groups,
             process: Some(process),
         })
@@ -126,13 +109,10 @@ impl ProcessUser {
     /// Returns the user and groups that a new process of the user `name` would get. Fails if there
     /// is no such user.
     pub fn from_name(name: &str) -> io::Result<Self> {
-        let Owner { user, group } = Owner::from_name(name)?;
-        Ok(Self {
-            user,
-            group,
-            supplementary_groups: run_id(name, "--groups")?.replace(' ', ","),
-            process: None,
-        })
+        let User { name, uid, gid, .. } = find(name)?;
+        let supplementary_groups =
+            crate::kernel::groups_of(&std::ffi::CString::new(name)?, gid.as_raw())?;
+        Ok(Self { user: uid.as_raw(), group: gid.as_raw(), supplementary_groups, process: None })
     }
 
     /// Returns the process that the IDs were read from, or `None` if they were looked up by name.
@@ -148,10 +128,11 @@ impl ProcessUser {
     /// standard library cannot set supplementary groups.
     pub fn command_prefix(&self) -> Vec<String> {
         let Self { user, group, supplementary_groups: extra_groups, .. } = self;
-        let groups_flag = match extra_groups.as_str() {
-            "" => "--clear-groups".to_owned(),
-            group_ids => format!("--groups={group_ids}"),
-        };
+        let groups_flag =
+            match Vec::from_iter(extra_groups.iter().map(u32::to_string)).join(",").as_str() {
+                "" => "--clear-groups".to_owned(),
+                group_ids => format!("--groups={group_ids}"),
+            };
         let ids = [format!("--reuid={user}"), format!("--regid={group}")];
         ["setpriv".to_owned()]
             .into_iter()
@@ -188,15 +169,11 @@ mod tests {
         let own = ProcessUser::for_process(std::process::id()).unwrap();
         let id = |option| Command::new("id").arg(option).output().unwrap().stdout;
         assert_eq!(own.user.to_string(), String::from_utf8_lossy(&id("-u")).trim());
-        let user = ProcessUser {
-            user: 5,
-            group: 6,
-            supplementary_groups: "7,8".to_owned(),
-            process: None,
-        };
+        let user =
+            ProcessUser { user: 5, group: 6, supplementary_groups: vec![7, 8], process: None };
         let args = ["setpriv", "--reuid=5", "--regid=6", "--groups=7,8", "--no-new-privs", "--"];
         assert_eq!(user.command_prefix(), args);
-        let alone = ProcessUser { supplementary_groups: String::new(), ..user };
+        let alone = ProcessUser { supplementary_groups: Vec::new(), ..user };
         assert_eq!(alone.command_prefix()[3], "--clear-groups");
     }
 

@@ -5,7 +5,7 @@
 //! length: u32 | release id | kind: u8 | first chunk: u32 | mask of chunks: u128 | payload
 //! ```
 //! Numbers are little-endian. Bit 0 of the kind is set for content, and clear for the manifest. A
-//! single plain chunk has no other bit and no mask. That is the only form below level 7.
+//! single plain chunk has no other bit and no mask.
 
 use std::sync::Arc;
 

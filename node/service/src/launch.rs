@@ -4,7 +4,6 @@
 //! A service has one or two slots on a server. Each slot can run one instance, so that an old and a
 //! new release can overlap.
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -99,21 +98,14 @@ impl Launch {
 }
 
 /// Why a command of a release runs beside the service.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
 pub enum TaskTrigger {
     /// A task of a rollout, with its permit.
+    #[display("task {_1}")]
     Task(PermitId, TaskName),
     /// Run of a scheduled job.
+    #[display("job {}", _0.job)]
     Job(RunId),
-}
-
-impl fmt::Display for TaskTrigger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Task(_, name) => write!(f, "task {name}"),
-            Self::Job(run) => write!(f, "job {}", run.job),
-        }
-    }
 }
 
 /// Everything that is needed to run a task, or one run of a job.
@@ -306,15 +298,8 @@ impl Launcher {
             volumes::mount_points_in_args(&spec.arguments),
         ]
         .concat();
-        let volumes = match self.mesh_settings.keeps_volumes() {
-            true => Volumes::for_image(
-                &self.group,
-                tree,
-                &self.config.mesh_persist_paths,
-                &mount_points,
-            )?,
-            false => Volumes::default(),
-        };
+        let volumes =
+            Volumes::for_image(&self.group, tree, &self.config.mesh_persist_paths, &mount_points)?;
         Ok(Container {
             name: self.container_name(self.slot),
             image,

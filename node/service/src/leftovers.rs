@@ -99,7 +99,7 @@ pub(super) fn held_units(dir: &Path) -> Vec<String> {
     active_runs.filter_map(|it| RunRecord::read(&it)?.unit).collect()
 }
 
-/// Returns the unit of the run in a directory. A run of version 0.4.0 has no record.
+/// Returns the unit of the run in a directory.
 pub(super) fn unit_in(dir: &Path) -> Option<String> {
     RunRecord::read(dir)?.unit
 }

@@ -69,11 +69,6 @@ impl SharedMeshSettings {
         self.0.borrow().domain.as_ref().map(ToString::to_string)
     }
 
-    /// Returns whether containers get volumes that baton names.
-    pub(crate) fn keeps_volumes(&self) -> bool {
-        self.get().keeps_volumes
-    }
-
     /// Returns the settings for a process of `release`.
     pub(crate) fn for_release(&self, release: ReleaseId) -> Arc<DecryptedRevision> {
         Arc::clone(self.get().revision_for(release))

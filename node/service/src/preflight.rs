@@ -31,7 +31,7 @@ pub struct PreflightFacts {
     /// Problems in the env files.
     #[serde(rename = "variables")]
     pub variable_problems: Vec<VariablesProblem>,
-    /// The server's local settings for the group; `None` from an older daemon.
+    /// The server's local settings for the group.
     #[serde(rename = "own")]
     pub local_settings: Option<LocalGroupSettings>,
     /// Paths outside of `persist` that hold data of the service.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use baton_api::exit::CommandError;
-use baton_files::access::{self, FileAccess};
+use baton_files::access::{self};
 
 pub const CHECKOUTS_DIR: &str = "/var/tmp";
 
@@ -19,9 +19,6 @@ const PREFIX: &str = "baton-checkout-";
 
 /// A new directory is kept this long without a lock, because its command may be about to lock it.
 const LOCK_GRACE_PERIOD: Duration = Duration::from_secs(10);
-
-/// Grace period for a directory of baton 0.4.0 or older, whose commands take no lock.
-const LEGACY_GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Locked temporary directory that is deleted on drop.
 #[derive(Debug)]
@@ -63,10 +60,7 @@ fn is_abandoned(path: &Path) -> bool {
     let Some(metadata) = path.symlink_metadata().ok().filter(is_our_directory) else {
         return false;
     };
-    // Only older versions of baton create a directory that is not private.
-    let is_private = metadata.mode() & 0o777 == FileAccess::Private.directory_mode();
-    let grace_period = if is_private { LOCK_GRACE_PERIOD } else { LEGACY_GRACE_PERIOD };
-    metadata.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= grace_period))
+    metadata.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= LOCK_GRACE_PERIOD))
         && File::open(path).is_ok_and(|it| it.try_lock().is_ok())
 }
 

@@ -1,6 +1,5 @@
 //! SHA-256 checksums of files, in the notations of GitHub and `sha256sum`.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -12,7 +11,9 @@ use sha2::{Digest as _, Sha256};
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// SHA-256 of a file.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Display, derive_more::Debug)]
+#[display("{}", HEXLOWER.encode(_0))]
+#[debug("{self}")]
 pub struct Checksum([u8; 32]);
 
 impl Checksum {
@@ -36,18 +37,6 @@ impl FromStr for Checksum {
         let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok();
         let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
         bytes.map(Self).ok_or_else(|| "a SHA-256 has 64 hexadecimal digits: sha256sum FILE".into())
-    }
-}
-
-impl fmt::Display for Checksum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&HEXLOWER.encode(&self.0))
-    }
-}
-
-impl fmt::Debug for Checksum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -111,8 +111,6 @@ impl Dockerfile {
     }
 
     fn parse(text: String) -> Result<Self, String> {
-        // The parser does not count a byte order mark in its offsets.
-        let text = text.trim_start_matches('\u{feff}').to_owned();
         let parsed = parse_dockerfile::parse(&text).map_err(|it| it.to_string())?;
         let (mut file, mut values) = (Self::default(), BTreeMap::new());
         for instruction in parsed.global_args() {
@@ -339,7 +337,7 @@ mod tests {
     #[test]
     fn only_steps_with_a_secret_get_the_mark() {
         let file = read(
-            "\u{feff}from base as a\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=target=/x/KEY,type=secret make\r\n",
+            "from base as a\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=target=/x/KEY,type=secret make\r\n",
         );
         assert_eq!(file.secrets(), ["KEY"].into());
         assert_eq!(

@@ -3,7 +3,6 @@
 use baton_api::fix::Fix;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::text::list_paths;
-use baton_base::level::Level;
 use baton_service::container::volumes;
 use baton_service::preflight::PreflightFacts;
 
@@ -34,16 +33,6 @@ fn unkept_on(facts: &Facts, server: &PreflightFacts) -> Option<Problem> {
              Deploy an image, or give the release a group of its own",
             list_paths(kept_in_containers)
         )));
-    }
-    // From this level on, baton keeps a container's data in volumes.
-    if facts.level < Level::FIFTH {
-        let volumes =
-            requirements.volumes.iter().filter(|path| !server.mount_points.contains(path));
-        let paths = Vec::from_iter(volumes.chain(kept_in_containers).cloned());
-        let text = format!("each start of the container loses the data at {}", list_paths(&paths));
-        let hint = "baton keeps it once the features of baton 0.5 (level 5) are turned on";
-        return (!paths.is_empty())
-            .then(|| kind.blocker(text).with_fix(Fix::raise_level().hint(hint)));
     }
     // Only the image shows whether such a path is a directory.
     let files = kept_in_containers.iter().filter(|path| volumes::looks_like_file(path));

@@ -2,7 +2,6 @@
 
 use baton_api::problem::{Problem, ProblemKind, describe};
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::shared_storage::PathSharing;
 use baton_service::preflight::PreflightFacts;
@@ -13,7 +12,7 @@ use super::run;
 use crate::facts::{ChangeKind, Facts};
 
 fn two_servers() -> Facts {
-    let mut facts = Facts::new("web".parse().unwrap(), Level::HIGHEST);
+    let mut facts = Facts::new("web".parse().unwrap());
     for (number, name) in [(1, "web1"), (2, "web2")] {
         let settings = LocalGroupSettings { takes_variables: true, ..Default::default() };
         let server = PreflightFacts { local_settings: Some(settings), ..Default::default() };

@@ -125,6 +125,12 @@ fn log_diagnostic(diagnostic: &NodeDiagnostic) {
             incarnation = by.0,
             "the mesh knows a later start of this server than its disk does. Unless a copy of it runs, it takes its place again"
         ),
+        NodeDiagnostic::LogStopped { level, .. } if *level < baton_base::level::Level::PREVIOUS => {
+            tracing::error!(
+                %level,
+                "the mesh's level is too low for this baton. Remove this server, and add it again after: baton level raise"
+            )
+        }
         NodeDiagnostic::LogStopped { index, level } => tracing::error!(
             %index,
             %level,

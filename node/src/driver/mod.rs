@@ -121,11 +121,11 @@ pub async fn start(
     let mut identity = identity::load_or_join(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
+    let stored_state = recovery::load_state(&config.data_dir, &mut identity)?;
     if let Some(group) = find_orphaned_slot(&config, &store)? {
         return Err(NodeError::SlotInUse(group));
     }
     link_slots(&config, &store)?;
-    let stored_state = recovery::load_state(&config.data_dir, &mut identity)?;
     let address_history = AddressHistory::load(&config.data_dir, identity.node).await?;
     let (state_writer, write_results) = StateWriter::start(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;

@@ -251,9 +251,7 @@ impl SeedContext {
             sequence: highest_sequence.unwrap_or_default().next(),
             expires: None,
             origin: seed.origin.clone(),
-            // Older daemons could not read the header. Without the record, a build with variables
-            // is never reused.
-            build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
+            build: seed.build.clone(),
             excluded_paths: source_units.flat_map(|unit| unit.persist.clone()).collect(),
             is_plain: seed.is_plain,
             known_releases: self.known_releases.clone(),
@@ -424,7 +422,7 @@ mod tests {
             mesh: MeshId(key.public()),
             credentials: KnownCredentials::default(),
             known_releases: Vec::new(),
-            level: Level::LOWEST,
+            level: Level::HIGHEST,
             engines: ContainerEngines::default(),
             units: Vec::new(),
             has_converted: false,

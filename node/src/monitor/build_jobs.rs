@@ -15,8 +15,8 @@ use baton_api::exit::CommandError;
 use baton_host::build_job::{self, BuildJob, BuildJobSpec, BuildTask};
 use baton_host::clock;
 use baton_host::config::Config;
+use baton_upload::UploadReceiver;
 use baton_upload::cache::UploadCache;
-use baton_upload::{UploadReceiver, legacy};
 
 pub(super) const CONCURRENT_CALLS_MAX: usize = 32;
 
@@ -69,11 +69,8 @@ impl AuthorizedCall {
             BuildJobRequest::Upload(request) => {
                 encode_response(receiver()?.handle(&UploadReceiver::decode_request(&request)?))
             }
-            BuildJobRequest::Offer(chunks) => {
-                encode_response(legacy::missing_sources(&receiver()?, &chunks))
-            }
-            BuildJobRequest::Put(chunks) => {
-                encode_response(legacy::put_sources(&receiver()?, &chunks))
+            BuildJobRequest::Offer(_) | BuildJobRequest::Unused => {
+                return Err(CommandError::refused(baton_api::upload::OUTDATED_CLIENT));
             }
             BuildJobRequest::Submit(submission) => {
                 UploadCache::trim_keys(&config.data_dir);

@@ -197,7 +197,14 @@ impl MetricsBuilder {
         let crashes = local.services.iter().map(|(group, service)| {
             ([group.to_string()], service.crashes.as_ref().map_or(0, |it| it.count.into()))
         });
-        self.counters(("service_restarts_total", "Crashes of the service on this server since the daemon has started. 0 below level 4."), ["group"], crashes)?;
+        self.counters(
+            (
+                "service_restarts_total",
+                "Crashes of the service on this server since the daemon has started.",
+            ),
+            ["group"],
+            crashes,
+        )?;
         let services = local.services.iter().map(|(group, service)| {
             ([group.to_string()], bool_value(service.condition.is_available()))
         });

@@ -219,12 +219,7 @@ impl Monitor {
     }
 
     async fn fetch_health(&self, node: NodeId, payload: &[u8]) -> Option<NodeHealth> {
-        let mut response = self.node.query_node(node, payload.to_vec(), SELF_CHECK_TIMEOUT).await?;
-        // An older daemon knows only `NodeQuery::Health`.
-        if response.is_empty() {
-            response =
-                self.node.query_node(node, NodeQuery::Health.encode(), SELF_CHECK_TIMEOUT).await?;
-        }
+        let response = self.node.query_node(node, payload.to_vec(), SELF_CHECK_TIMEOUT).await?;
         health::decode_response(&response)
     }
 

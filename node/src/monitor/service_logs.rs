@@ -112,8 +112,8 @@ pub(crate) async fn fetch_page(
         Ok(ServiceLogResponse::Busy) => Err(ApiError::busy(format!(
             "{server} has {CONCURRENT_READS_MAX} readers at the moment"
         ))),
-        Err(_) => Err(ApiError::refused(format!(
-            "{server} runs an older baton, which sends no lines through the mesh"
-        ))),
+        Err(error) => {
+            Err(ApiError::refused(format!("cannot read the answer of {server}: {error}")))
+        }
     }
 }

@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,12 +11,10 @@ use data_encoding::BASE64URL_NOPAD;
 use serde::Serialize;
 use tokio::net::TcpListener;
 
-use crate::state_db::STATE_FILE;
 use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::fix::Fix;
 use baton_api::monitoring::SignInLink;
 use baton_api::shell::suggest;
-use baton_files::file::replace_private;
 use baton_host::{clock, keys};
 
 const LINK_TTL: Duration = Duration::from_secs(5 * 60);
@@ -26,20 +23,6 @@ const SESSION_TTL: Duration = Duration::from_secs(3_600);
 
 /// Applies to links and to sessions separately. A further one evicts the oldest.
 const SECRETS_MAX: usize = 32;
-
-/// File in the data directory. It marks a node whose web page has always required a sign-in.
-const SIGN_IN_MARKER_FILE: &str = "web-sign-in";
-
-/// Returns whether the page requires a sign-in by default. A node's first start decides that, so an
-/// upgrade changes nothing.
-pub(crate) fn requires_sign_in_by_default(data_dir: &Path) -> bool {
-    let (marker_file, is_first_start) =
-        (data_dir.join(SIGN_IN_MARKER_FILE), !data_dir.join(STATE_FILE).exists());
-    if is_first_start && let Err(error) = replace_private(&marker_file, "") {
-        tracing::warn!(%error, "from the next start on, the web page needs no sign-in unless node.toml has web_sign_in = true");
-    }
-    is_first_start || marker_file.exists()
-}
 
 /// A session, as the browser stores it.
 #[derive(Debug, Serialize)]

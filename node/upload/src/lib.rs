@@ -18,11 +18,9 @@
 //!
 //! - `sender`, `receiver`: the two sides of the protocol
 //! - `file_list`: the list of an upload that is not signed yet
-//! - [`legacy`]: uploads to and from versions below level 7
 
 pub mod cache;
 mod file_list;
-pub mod legacy;
 pub mod pipe;
 mod receiver;
 mod sender;

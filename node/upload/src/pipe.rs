@@ -7,10 +7,11 @@
 use std::io::{self, BufRead, Read, Write};
 
 use baton_api::exit::CommandError;
-use baton_api::upload::{REQUEST_BYTES_MAX, UploadRequest, UploadResponse, with_length};
+use baton_api::upload::{
+    OUTDATED_CLIENT, REQUEST_BYTES_MAX, UploadRequest, UploadResponse, with_length,
+};
 use tokio::sync::mpsc;
 
-use crate::legacy;
 use crate::receiver::{UploadReceiver, failure};
 
 /// First bytes that the client sends.
@@ -44,7 +45,7 @@ pub async fn exchange(
 }
 
 /// Skips lines until one has this prefix, and returns the rest of that line.
-pub(crate) fn read_line(responses: &mut impl BufRead, prefix: &str) -> io::Result<Vec<u8>> {
+fn read_line(responses: &mut impl BufRead, prefix: &str) -> io::Result<Vec<u8>> {
     let mut lines = responses.take(OUTPUT_BYTES_MAX).split(b'\n').map_while(Result::ok);
     let rest = lines.find_map(|line| line.strip_prefix(prefix.as_bytes()).map(<[u8]>::to_vec));
     Ok(rest.ok_or(io::ErrorKind::UnexpectedEof)?)
@@ -59,17 +60,8 @@ pub fn serve(
     mut input: impl BufRead,
     mut output: impl Write,
 ) -> Result<(), CommandError> {
-    match &read_exact(&mut input, GREETING.len()).map_err(failure)?[..] {
-        greeting if greeting == GREETING => {}
-        greeting if greeting == legacy::GREETING => {
-            return legacy::receive_over_pipe(receiver, input, output).map_err(failure);
-        }
-        _ => {
-            return Err(failure(format!(
-                "{}. Install the same version on both machines",
-                legacy::UNKNOWN_FORM
-            )));
-        }
+    if read_exact(&mut input, GREETING.len()).map_err(failure)? != GREETING {
+        return Err(failure(OUTDATED_CLIENT));
     }
     let mut response = UploadResponse::Incomplete;
     while !input.fill_buf().map_err(failure)?.is_empty() {
@@ -104,7 +96,7 @@ fn read_request(input: &mut impl Read) -> Result<Option<UploadRequest>, CommandE
     }
 }
 
-pub(crate) fn read_exact(input: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
+fn read_exact(input: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     input.read_exact(&mut bytes).map(|()| bytes)
 }

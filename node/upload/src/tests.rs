@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::cache::{CacheKind, UploadCache};
-use crate::{Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport, legacy, pipe};
+use crate::{Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport, pipe};
 
 fn shell(directory: &Path, script: &str) {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
@@ -247,13 +247,7 @@ fn quota_of_a_key_counts_what_is_in_its_cache() {
 }
 
 #[test]
-fn laptop_below_level_seven_still_uploads() {
-    let fixture = Fixture::new();
-    let ((input, mut server), (responses, output)) = (io::pipe().unwrap(), io::pipe().unwrap());
-    let upload = fixture.read_site();
-    std::thread::scope(|scope| {
-        scope.spawn(|| pipe::serve(&fixture.receiver, BufReader::new(input), output).unwrap());
-        legacy::send_over_pipe(&upload, &mut server, &mut BufReader::new(responses)).unwrap();
-    });
-    fixture.assert_unpacks(&upload);
+fn old_laptop_is_told_to_upgrade() {
+    let error = pipe::serve(&Fixture::new().receiver, &b"baton upload 1\n"[..], io::sink());
+    assert!(error.unwrap_err().message.contains("Upgrade baton on this machine"));
 }

@@ -153,17 +153,16 @@ impl Upload {
         Bitmap::full(u32::try_from(self.chunks.len()).unwrap_or(u32::MAX))
     }
 
-    /// Passes the release file of a signed release to `write`, with only these chunks.
+    /// Passes the release file of a signed release to `write`.
     pub fn write_release_file(
         &self,
-        chunks: &Bitmap,
         mut write: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> Result<(), CommandError> {
         let mut file = ReleaseFile::from_head(self.list.clone()).map_err(CommandError::error)?;
         let (_, frame) = file.read_manifest().map_err(CommandError::error)?;
-        write(release_file_head(&file.signed, &frame, Some(chunks)))
+        write(release_file_head(&file.signed, &frame, Some(&self.all_chunks())))
             .map_err(CommandError::error)?;
-        select(&self.chunks, chunks)
+        self.chunks
             .iter()
             .try_for_each(|chunk| write(self.read(chunk)?).map_err(CommandError::error))
     }

@@ -1,6 +1,5 @@
 //! Validated relative paths that cannot escape the directory of their release.
 
-use core::fmt;
 use core::str::FromStr;
 use std::borrow::Borrow;
 
@@ -32,8 +31,21 @@ pub enum PathError {
 
 /// Relative path inside a release, with `/` between its components. The path itself cannot escape
 /// the release. A symbolic link along the path could, so the manifest rejects that case.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Into,
+    derive_more::Debug,
+)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{_0:?}")]
 pub struct SafePath(String);
 
 impl SafePath {
@@ -84,12 +96,6 @@ impl TryFrom<String> for SafePath {
     }
 }
 
-impl From<SafePath> for String {
-    fn from(path: SafePath) -> Self {
-        path.0
-    }
-}
-
 impl AsRef<std::path::Path> for SafePath {
     fn as_ref(&self) -> &std::path::Path {
         self.0.as_ref()
@@ -99,18 +105,6 @@ impl AsRef<std::path::Path> for SafePath {
 impl Borrow<str> for SafePath {
     fn borrow(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for SafePath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
-    }
-}
-
-impl fmt::Debug for SafePath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

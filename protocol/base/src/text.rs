@@ -28,18 +28,25 @@ pub fn shorten(text: &str, bytes_max: usize) -> String {
     }
     let gap = if text.contains('\n') { " …\n" } else { " … " };
     let first_line = text.lines().next().unwrap_or_default();
-    let head_end = boundary_before(first_line, bytes_max / 4);
+    let head_end = first_line.floor_char_boundary(bytes_max / 4);
     let tail_bytes_max = bytes_max.saturating_sub(head_end + gap.len());
-    let tail_start = boundary_before(text, text.len() - tail_bytes_max + 3); // no character has more than 4 bytes
+    let tail_start = text.ceil_char_boundary(text.len() - tail_bytes_max);
     let (head, tail) = (text.get(..head_end), text.get(tail_start..));
     let (head, tail) = (head.unwrap_or_default(), tail.unwrap_or_default());
     let whole_lines = tail.split_once('\n').map(|(_, lines)| lines).filter(|it| !it.is_empty());
     format!("{head}{gap}{}", whole_lines.unwrap_or(tail))
 }
 
-/// Returns the last character boundary of `text` that is not after `at`.
-pub fn boundary_before(text: &str, at: usize) -> usize {
-    (0..=at.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default()
+/// Implements `Display` for enums without data, by the names that serde gives their variants.
+#[macro_export]
+macro_rules! display_as_serialized {
+    ($name:ty) => {
+        impl core::fmt::Display for $name {
+            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                serde::Serialize::serialize(self, f)
+            }
+        }
+    };
 }
 
 pub const LISTED_NAMES_MAX: usize = 4;

@@ -1,7 +1,6 @@
 //! Time types for the state machines. The driver passes the time in, so a state machine never reads
 //! a clock.
 
-use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +9,8 @@ use serde::{Deserialize, Serialize};
 ///
 /// The clock never goes back and includes time spent asleep (`CLOCK_BOOTTIME` in the daemon).
 /// Instants of two machines cannot be compared, so an `Instant` is never sent.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, derive_more::Debug)]
+#[debug("{}.{:06}s", _0 / 1_000_000, _0 % 1_000_000)]
 pub struct Instant(u64);
 
 impl Instant {
@@ -36,12 +36,6 @@ impl Instant {
     pub fn after(self, duration: Duration) -> Self {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(micros))
-    }
-}
-
-impl fmt::Debug for Instant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:06}s", self.0 / 1_000_000, self.0 % 1_000_000)
     }
 }
 

@@ -45,7 +45,7 @@ fn swarm(chunks: u32, have: Bitmap, origin: bool) -> Swarm {
         bandwidth: Bandwidth::default(),
     });
     let hash = |n: u32| ChunkHash(*blake3::hash(&n.to_le_bytes()).as_bytes());
-    let chunks: Arc<[_]> = (0..chunks).map(|n| ChunkRef { hash: hash(n), len: 65_536 }).collect();
+    let chunks: Arc<[_]> = (0..chunks).map(|n| ChunkRef { hash: hash(n), len: 65_537 }).collect();
     for peer in 1..=PEERS {
         let node = NodeId([peer; 32]);
         swarm.handle(Instant::ZERO, Input::PeerUp { node, zone: zone.clone() });
@@ -67,7 +67,7 @@ fn deliver_interest(swarm: &mut Swarm, have: &Bitmap) {
             have,
             is_origin: false,
             wants_response: false,
-            unit: TransferUnit::Chunk,
+            unit: TransferUnit::Block,
             refuses_patches: false,
         };
         deliver(swarm, Instant::ZERO, peer, message);

@@ -4,51 +4,45 @@
 //! [`diagnose`] starts from these, and strikes out the ones that the evidence contradicts. So a
 //! cause stands alone only if there is evidence against all others.
 
-use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
 /// How an attempt to connect has failed. If a server has several addresses, the greatest failure says
 /// most about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ConnectionFailure {
     /// The name has no address.
+    #[display("unknown name")]
     Unresolved,
     /// The dialing machine has no route to the address's network.
+    #[display("network is unreachable")]
     NoNetwork,
     /// The key at the address is that of another node.
+    #[display("wrong key")]
     WrongNode,
     /// The system or a router says that the address cannot be reached.
+    #[display("no route to host")]
     NoRoute,
     /// Nothing came back in time.
+    #[display("no answer")]
     NoAnswer,
     /// The connection was refused.
+    #[display("connection refused")]
     Refused,
     /// The connection was accepted, and the handshake failed.
+    #[display("the handshake fails")]
     HandshakeBroken,
     /// The connection was accepted, and the handshake did not end in time.
+    #[display("no handshake")]
     HandshakeTimeout,
     /// The handshake succeeded, and requests get no response.
+    #[display("no response after the handshake")]
     Stalled,
-}
-
-impl fmt::Display for ConnectionFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Unresolved => "unknown name",
-            Self::NoNetwork => "network is unreachable",
-            Self::WrongNode => "wrong key",
-            Self::NoRoute => "no route to host",
-            Self::NoAnswer => "no answer",
-            Self::Refused => "connection refused",
-            Self::HandshakeBroken => "the handshake fails",
-            Self::HandshakeTimeout => "no handshake",
-            Self::Stalled => "no response after the handshake",
-        })
-    }
 }
 
 /// What the members of the mesh know about the daemon on the dialed server.
@@ -177,7 +171,8 @@ pub enum ConnectionCause {
 }
 
 /// The causes that can explain a failed connection, the most usual first. There is at least one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}", Vec::from_iter(causes.iter().map(|it| self.describe(*it))).join(", or "))]
 pub struct ConnectionDiagnosis {
     pub causes: Vec<ConnectionCause>,
     pub port: u16,
@@ -259,12 +254,6 @@ impl ConnectionDiagnosis {
             ConnectionCause::OtherProgram => format!("another program answers on tcp/{port}"),
             ConnectionCause::Mtu => "large packets get lost on the way (MTU)".to_owned(),
         }
-    }
-}
-
-impl fmt::Display for ConnectionDiagnosis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Vec::from_iter(self.causes.iter().map(|it| self.describe(*it))).join(", or "))
     }
 }
 

@@ -1,6 +1,5 @@
 //! Cron schedules of jobs, evaluated in a time zone.
 
-use core::fmt;
 use core::str::FromStr;
 
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
@@ -16,7 +15,7 @@ use baton_base::time::UnixTime;
 ///
 /// Deserializing does not parse the text, because every node must apply the log in the same way,
 /// whatever its version of the parser accepts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub struct Schedule(String);
 
 /// Text that is not a schedule, with the cause.
@@ -51,12 +50,6 @@ impl FromStr for Schedule {
             Some(_) => Ok(schedule),
             None => Err(schedule_error("names a day that never comes".to_owned())),
         }
-    }
-}
-
-impl fmt::Display for Schedule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
     }
 }
 

@@ -1,7 +1,6 @@
 //! A *task* is a command, such as a database migration, that runs once before or after a rollout,
 //! on one server or on each.
 
-use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -47,8 +46,4 @@ pub enum TaskTime {
     After,
 }
 
-impl fmt::Display for TaskTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(TaskTime);

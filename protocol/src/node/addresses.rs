@@ -13,7 +13,6 @@ use crate::wire::Message;
 use baton_base::codec;
 use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::{self, NodeAddress};
@@ -86,7 +85,7 @@ impl Node {
     }
 
     fn send_addresses(&mut self, to: NodeId, node: NodeId, addresses: Vec<NodeAddress>) {
-        if to != node && self.cluster().level() >= Level::FOURTH {
+        if to != node {
             self.send(to, &Message::Addresses(node, addresses));
         }
     }

@@ -96,7 +96,7 @@ pub enum Input {
     /// The balancer's site for a group, if the balancer reaches the group by HTTP.
     Site(GroupName, Option<BalancerSite>),
     /// Groups whose nginx site is still the one that baton 0.5 set up.
-    LegacySites(std::collections::BTreeSet<GroupName>),
+    OldSites(std::collections::BTreeSet<GroupName>),
     /// The runtime has measured a gate.
     Measured(GateMeasurement, GateResult),
     /// Result of a visit of the live site.

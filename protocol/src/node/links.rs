@@ -9,7 +9,6 @@ use crate::node::Node;
 use crate::wire::Message;
 use baton_base::codec;
 use baton_base::id::{MeshId, NodeId, ReleaseId, Round};
-use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
@@ -55,14 +54,6 @@ impl LinkStatement {
 }
 
 impl Node {
-    /// Returns the members that this node does not hear, if the mesh's level can carry them.
-    pub(super) fn unreached_members(&self) -> BTreeSet<NodeId> {
-        match self.cluster().level() >= Level::SEVENTH {
-            true => self.membership.unreached_members(),
-            false => BTreeSet::new(),
-        }
-    }
-
     pub(super) fn send_link_message(&mut self, now: Instant, to: NodeId, message: LinkMessage) {
         if to == self.config.node {
             self.handle_link_message(now, to, message);

@@ -43,6 +43,7 @@ mod links;
 mod listen_ip;
 mod local_voter;
 mod messages;
+mod migration;
 mod operations;
 mod patches;
 mod portions;
@@ -88,6 +89,7 @@ use baton_rollout::coordinator::Coordinator;
 pub use event::{Input, NodeDiagnostic, Operation, OperationError, OperationResponse, Output};
 pub use levels::{LEVEL_RISE_DELAY, LevelOutlook};
 pub use links::{LinkMessage, LinkStatement};
+pub use migration::Migration;
 pub use relay::SignedBatch;
 pub use start::NodeConfig;
 pub use stored::StartError;
@@ -263,7 +265,7 @@ impl Node {
             Input::Closure(group, closure) => {
                 self.agent.handle(now, agent::Input::Closure(group, closure))
             }
-            Input::LegacySites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
+            Input::OldSites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
             Input::Site(group, site) => self.agent.handle(now, agent::Input::Site(group, site)),
             Input::SiteVisited(group, visit) => {
                 self.agent.handle(now, agent::Input::SiteVisited(group, visit))

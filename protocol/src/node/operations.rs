@@ -15,13 +15,12 @@ use baton_mesh::trust::credential::Signer;
 use baton_rollout::cluster::AppliedEntry;
 use baton_rollout::cluster::balancers::BalancerCommand;
 use baton_rollout::cluster::command::RolloutOperation;
-use baton_rollout::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
+use baton_rollout::cluster::command::{ClusterCommand, NewRollout};
 use baton_rollout::cluster::departure::Departure;
 use baton_rollout::cluster::event::{ClusterEvent, CommandRejection};
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::group_removal::GroupRemoval;
 use baton_rollout::cluster::level::LevelRaise;
-use baton_rollout::cluster::repeated_command::RepeatAction;
 use baton_rollout::cluster::rollback::RollbackLimitsCommand;
 use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::cluster::settings::SettingsCommand;
@@ -67,7 +66,6 @@ impl Node {
         // version of the formats).
         if let Err(rejection) = self.cluster().check_level(needed_level, &command)
             && command.new_level().is_none()
-            && !mutant::active(Mutant::NewFormTooEarly)
         {
             let failure = self.level_error(&rejection);
             return self.outputs.push_back(Output::Response(request_id, Err(failure)));
@@ -89,11 +87,6 @@ impl Node {
         {
             self.outputs.push_back(Output::Response(request_id, Err(OperationError::Busy)));
         }
-    }
-
-    /// Returns how an operation relates to the active rollout, if both have the same goal.
-    pub fn repeat_action(&self, operation: Operation) -> Option<RepeatAction> {
-        self.cluster().repeat_action(&self.build_command(operation).ok()?)
     }
 
     pub(super) fn build_command(
@@ -196,11 +189,6 @@ impl Node {
                     return Err(OperationError::conflict(text));
                 }
                 self.check_rollback(&group, release)?;
-                // Below level 6, a rollback gets this permission from the `LimitRollback` command
-                // that follows.
-                let allow_downtime = allow_downtime
-                    && (direction != RolloutDirection::Back
-                        || self.cluster().level() >= Level::SIXTH);
                 ClusterCommand::CreateRollout(NewRollout {
                     group,
                     release,
@@ -270,7 +258,7 @@ impl Node {
                     return Err(OperationError::refused("a server reboots only itself".to_owned()));
                 }
                 let ends_boot = reboots.then_some(self.config.boot);
-                let (kind, work) = kind.encode_for_level(self.cluster().level(), work);
+                let kind = Some(kind);
                 ClusterCommand::RequestMaintenance { node, work, person, ends_boot, kind }
             }
             Operation::RaiseLevel { person } => ClusterCommand::RaiseLevel(LevelRaise {

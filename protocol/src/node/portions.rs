@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::node::{Node, Output};
 use crate::wire::Message;
 use baton_base::id::{NodeId, ReleaseId, ServiceName};
-use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -115,9 +114,7 @@ impl Node {
                 let base = portion.base.and_then(|base| self.cluster().releases().get(&base));
                 let base = base.filter(|_| self.swarm.prefers_patches());
                 let held_bytes_max = base.map_or(0, |it| it.header.size_bytes.saturating_mul(2));
-                let has_portions = self.cluster().level() >= Level::FIFTH;
                 if let Some(service_portions) = self.portions.charge_quota(now, &portion)
-                    && has_portions
                     && service_portions.bytes > held_bytes_max
                 {
                     service_portions.unoffered.push_back((signed, portion));

@@ -6,7 +6,6 @@ use core::time::Duration;
 use crate::node::Node;
 use crate::node::event::{NodeDiagnostic, Output};
 use baton_base::id::GroupName;
-use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -47,6 +46,7 @@ impl Node {
         self.settle_removals(now);
         self.search_voter(now);
         self.raise_level_when_due(now);
+        self.complete_migration(now);
         let Some(member) = self.cluster().members().get(&self.config.node).cloned() else {
             return self.request_admission(now);
         };
@@ -66,9 +66,8 @@ impl Node {
         if member.has_left {
             return;
         }
-        let changed_zone = Some(self.config.zone.clone()).filter(|configured_zone| {
-            *configured_zone != member.zone && self.cluster().level() >= Level::FIFTH
-        });
+        let changed_zone = Some(self.config.zone.clone())
+            .filter(|configured_zone| *configured_zone != member.zone);
         if member.addresses != self.config.addresses || changed_zone.is_some() {
             let (addresses, incarnation) = (self.config.addresses.clone(), self.incarnation);
             self.propose(
@@ -120,11 +119,9 @@ impl Node {
         }
     }
 
-    /// Returns whether the rule Activation applies to this node in a group. Below level 7 the log
-    /// cannot record the command, which then runs as part of an ordinary switch of files.
+    /// Returns whether the rule Activation applies to this node in a group.
     pub(super) fn has_activation(&self, group: &GroupName) -> bool {
         self.config.groups_with_activation.contains(group)
-            && self.cluster().level() >= Level::SEVENTH
             && !mutant::active(Mutant::ActivationWithoutPermit)
     }
 

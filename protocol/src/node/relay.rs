@@ -39,7 +39,6 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedBatch {
     /// Leader that has signed.
-    #[serde(rename = "by")]
     pub signer: NodeId,
     /// Encoded mesh id, index of the first entry, and entries.
     #[serde(with = "codec::InnerFrame")]

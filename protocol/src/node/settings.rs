@@ -13,7 +13,6 @@ use crate::node::event::Output;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::id::{GroupName, ReleaseId, RevisionId};
-use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::key::SecretKey;
@@ -55,9 +54,6 @@ pub struct ProcessSettings {
     pub current: Arc<DecryptedRevision>,
     /// Release that is being tried with a different revision, and that revision.
     pub trial_revision: Option<(ReleaseId, Arc<DecryptedRevision>)>,
-    /// Whether containers get volumes that baton names. A server that is downgraded below level 5
-    /// would not mount them.
-    pub keeps_volumes: bool,
     /// Hosts of each balancer whose headers the service may trust.
     pub proxies: Vec<Vec<String>>,
     pub port_access: PortAccess,
@@ -65,8 +61,7 @@ pub struct ProcessSettings {
     pub needs_ipv6: bool,
     /// Main domain of the group.
     pub domain: Option<Domain>,
-    /// Paths that stay blocked even when an earlier release runs; `None` before the log is known,
-    /// and in a mesh whose level supports no sites.
+    /// Paths that stay blocked even when an earlier release runs; `None` before the log is known.
     pub inherited_closed_paths: Option<InheritedClosedPaths>,
 }
 
@@ -85,7 +80,6 @@ impl ProcessSettings {
 struct SettingsFingerprint {
     revisions: DesiredSettings,
     lacks_keys: bool,
-    keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
     port_access: PortAccess,
     needs_ipv6: bool,
@@ -104,8 +98,7 @@ pub(super) struct LocalSettings {
 
 impl Node {
     fn inherited_closed_paths(&self, group: &GroupName) -> Option<InheritedClosedPaths> {
-        (self.cluster().level() >= Level::FIFTH)
-            .then(|| self.cluster().inherited_closed_paths(group))
+        self.cluster().mesh().map(|_| self.cluster().inherited_closed_paths(group))
     }
 
     /// Returns the settings with which the processes of a group start now.
@@ -130,7 +123,6 @@ impl Node {
         };
         ProcessSettings {
             current: decrypt_revision(desired.in_force),
-            keeps_volumes: self.keeps_volumes(),
             proxies: self.cluster().trusted_proxies(group, self.config.node),
             port_access: self.cluster().port_access(group),
             needs_ipv6: self.needs_ipv6(group),
@@ -150,10 +142,6 @@ impl Node {
         super::listen_ip::needs_ipv6(balancers.iter().chain([&local_hosts.collect()]))
     }
 
-    fn keeps_volumes(&self) -> bool {
-        self.cluster().level() >= Level::FIFTH
-    }
-
     /// Sends changed settings to the runtime. This must happen before the agent can start anything
     /// with them.
     pub(super) fn send_changed_settings(&mut self) {
@@ -166,7 +154,6 @@ impl Node {
             let fingerprint = SettingsFingerprint {
                 revisions: self.cluster().desired_settings(&name, self.config.node),
                 lacks_keys: !is_readable,
-                keeps_volumes: self.keeps_volumes(),
                 proxies: self.cluster().trusted_proxies(&name, self.config.node),
                 port_access: self.cluster().port_access(&name),
                 needs_ipv6: self.needs_ipv6(&name),

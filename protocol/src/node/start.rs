@@ -284,7 +284,10 @@ impl Node {
             announce_timing: config.announce_timing,
             bandwidth: config.bandwidth,
         });
-        let write = (DiskKey::Incarnation, Some(codec::encode(&incarnation).into()));
+        let level =
+            if mutant::active(Mutant::NewFormTooEarly) { config.level } else { Level::LOWEST };
+        let write =
+            (DiskKey::Incarnation, Some(codec::encode_with_min_level(level, &incarnation).into()));
         Self {
             sessions: Sessions::default(),
             peer_levels: PeerLevels::default(),

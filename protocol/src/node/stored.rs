@@ -8,6 +8,7 @@ use crate::state::ReplicatedState;
 use baton_base::codec::{self, DecodeError};
 use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, PermitId};
+use baton_base::level::Level;
 use baton_mesh::consensus::RestoreError;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_rollout::agent::journal::Journal;
@@ -19,6 +20,11 @@ pub enum StartError {
     /// Value that this version cannot read.
     #[error("the state on disk cannot be read ({key:?}): {error}")]
     Value { key: DiskKey, error: DecodeError },
+    /// State whose rules this version does not have.
+    #[error(
+        "this server's data has format {0}, which needs a migration. Nothing was changed, and the services keep running. Run: baton migrate"
+    )]
+    NeedsMigration(Level),
     /// Log from which the consensus cannot continue.
     #[error("the log on disk cannot be used: {0}")]
     Log(#[from] RestoreError),
@@ -49,6 +55,9 @@ impl StoredNode {
                 }
                 DiskKey::ClusterState => {
                     let cluster: ClusterState = codec::decode_large(bytes).map_err(value_error)?;
+                    if cluster.needs_migration() {
+                        return Err(StartError::NeedsMigration(cluster.level()));
+                    }
                     stored.state = Arc::new(cluster.into());
                 }
                 DiskKey::Journal(group) => {

@@ -59,13 +59,24 @@ impl Node {
         let request_number =
             self.requests.add(now, Requester::User(request_id), applied_index, command.clone());
         let request_number = request_number.ok_or(OperationError::Busy)?;
-        let signed_command = self.sign(request_number, applied_index, command);
-        let log_command =
-            LogCommand { signed: signed_command, at: self.wall_clock, rejection: None };
-        let voter = self.create_sole_voter(now, (&takeover, &signed_takeover), log_command);
-        self.voter = Some(voter.map_err(OperationError::refused)?);
+        self.begin_new_log(now, (&takeover, signed_takeover), request_number, command)
+            .map_err(OperationError::refused)
+    }
+
+    /// Continues as the only voter, with `command` as the first entry.
+    pub(super) fn begin_new_log(
+        &mut self,
+        now: Instant,
+        (takeover, signed_takeover): (&Takeover, SignedTakeover),
+        request_number: u64,
+        command: ClusterCommand,
+    ) -> Result<(), String> {
+        let signed = self.sign(request_number, self.cluster().applied(), command);
+        let log_command = LogCommand { signed, at: self.wall_clock, rejection: None };
+        self.voter =
+            Some(self.create_sole_voter(now, (takeover, &signed_takeover), log_command)?);
         self.takeover = Some(signed_takeover);
-        self.trust_takeover(now, &takeover);
+        self.trust_takeover(now, takeover);
         self.drain_voter_outputs(now);
         Ok(())
     }
@@ -96,7 +107,9 @@ impl Node {
         };
         let cluster = self.replica.cluster();
         Voter::take_over(voter_config, start, now, |voters| {
-            codec::encode(&cluster.continued_at(takeover.start_index, voters))
+            let mut state = cluster.continued_at(takeover.start_index, voters);
+            self.config.operator.iter().for_each(|signer| state.sign_unsigned_releases(signer));
+            codec::encode(&state)
         })
         .map_err(|error| error.to_string())
     }

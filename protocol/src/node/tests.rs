@@ -25,6 +25,7 @@ use baton_rollout::cluster::group::Ports;
 mod attacks;
 mod levels;
 mod lost_servers;
+mod migration;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);
 

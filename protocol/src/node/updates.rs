@@ -8,10 +8,9 @@ use crate::node::requests::{INTERNAL_REQUEST, Requester};
 use crate::wire::Message;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, RolloutId};
-use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
-use baton_mesh::swarm::{self, TransferUnit};
+use baton_mesh::swarm::{self};
 use baton_rollout::agent;
 use baton_rollout::agent::desired_state::DesiredState;
 use baton_rollout::cluster::AppliedEntry;
@@ -122,9 +121,6 @@ impl Node {
         let PendingUpdates { roster_changed: roster, desired_state_changed: desired_state, .. } =
             core::mem::take(&mut self.pending_updates);
         self.gossip_head(now);
-        let has_blocks = self.cluster().level() >= Level::SEVENTH;
-        let unit = if has_blocks { TransferUnit::Block } else { TransferUnit::Chunk };
-        self.swarm.handle(now, swarm::Input::Unit(unit));
         if roster {
             self.apply_roster(now);
             self.reconcile_voter(now);

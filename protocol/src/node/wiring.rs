@@ -274,7 +274,7 @@ impl Node {
     }
 
     fn send_report(&mut self, now: Instant, mut report: agent::report::HealthReport) {
-        report.unreached_members = self.unreached_members();
+        report.unreached_members = self.membership.unreached_members();
         if self.cluster().level() >= Level::EIGHTH {
             (report.write_fault, report.lost_voter) =
                 (self.write_fault().cloned(), self.lost_voter());

@@ -111,7 +111,10 @@ impl Replica {
             self.outputs.push_back(Output::Fetched(download.index, bytes));
         } else if is_intact {
             self.install(now, download.index, &download.bytes);
-            self.pull(now, download.from);
+            match self.cluster().awaits_new_log() {
+                true => _ = self.compared.insert(download.from),
+                false => self.pull(now, download.from),
+            }
         }
     }
 }

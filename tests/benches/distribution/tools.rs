@@ -86,7 +86,7 @@ impl TransferTool {
             .for_each(|host| _ = std::fs::remove_file(site.home(host).join(DONE_MARKER)));
         match self {
             Self::Baton | Self::Baseline => {
-                let seed = format!("seed source --version v{}", site.send_count);
+                let seed = format!("release seed source --version v{}", site.send_count);
                 run(&mut site.command(0, &site.baton, &seed)).assert_code(0);
             }
             Self::Aria2 => start_peers(site, FILES, &format!("touch \"$home/{DONE_MARKER}\"")),
@@ -160,7 +160,7 @@ pub fn start_daemon(site: &mut Testbed, host: usize) {
          web_listen = 'off'\ntoken_file = {token:?}\n[groups.bench]\n[bandwidth]\n{limits}"
     );
     site.write(&format!("{host}.toml"), settings, 0o644);
-    let arguments = format!("node --config {host}.toml");
+    let arguments = format!("daemon --config {host}.toml");
     if site.work.scenario != WorkloadScenario::CorruptPeer || host != site.work.receivers {
         return site.start(host, site.baton.clone(), &arguments);
     }

@@ -154,7 +154,7 @@ fn twenty_servers_activate_under_the_cap_while_the_leader_is_killed() {
     mesh.start_daemon(leader);
     wait("most activations", || (count(&mesh) >= 14).then_some(()));
     wait("the rollout", || {
-        (mesh.json(0, "rollout status -g models")?["phase"] == "done").then_some(())
+        (mesh.json(0, "rollout show -g models")?["phase"] == "done").then_some(())
     });
     assert_eq!(count(&mesh), 20);
     assert!(most_at_once(&mesh) <= 3, "{}", shell(&mesh, "cat log", 0));

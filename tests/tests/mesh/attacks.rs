@@ -201,7 +201,7 @@ fn an_expired_used_up_withdrawn_or_foreign_token_admits_nobody() {
         mesh.cli(LEADER, &["token", "--uses", "7"]).assert_code(0).stdout.trim().parse().unwrap();
     let tokens = mesh.json(LEADER, "token list").unwrap();
     let listed = tokens.as_array().unwrap().iter().find(|it| it["uses"] == 7).unwrap();
-    mesh.cli(LEADER, &["token", "withdraw", listed["token"].as_str().unwrap()]).assert_code(0);
+    mesh.cli(LEADER, &["token", "remove", listed["token"].as_str().unwrap()]).assert_code(0);
     for (number, token, reason) in [
         (2, token(&root_key(&mesh), 2, PAST), "has expired"),
         (3, used, "has been used"),
@@ -272,11 +272,10 @@ fn a_member_cannot_pose_as_another_one() {
 fn no_unsigned_foreign_revoked_expired_or_older_release_is_rolled_out() {
     let mesh = TestMesh::start(2, "1");
     mesh.deploy("v1");
-    let revoked =
-        mesh.cli(LEADER, &["credential", "new", "ci", "--service", "web"]).assert_code(0).stdout;
+    let revoked = mesh.cli(LEADER, &["key", "new", "ci", "--service", "web"]).assert_code(0).stdout;
     let revoked: Signer = revoked.trim().parse().unwrap();
-    mesh.cli(LEADER, &["credential", "revoke", "ci"]).assert_code(0);
-    let sequence = mesh.json(LEADER, "releases").unwrap()[0]["sequence"].as_u64().unwrap();
+    mesh.cli(LEADER, &["key", "remove", "ci"]).assert_code(0);
+    let sequence = mesh.json(LEADER, "release list").unwrap()[0]["sequence"].as_u64().unwrap();
     let (publisher, new) =
         (signer(&root_key(&mesh), 2, None), |version| header(version, sequence + 1));
     let good = publisher.sign(&new("good"));
@@ -304,7 +303,7 @@ fn a_removed_server_is_cut_off_and_stays_out() {
     let mesh = TestMesh::start(2, "1");
     let mut intruder = Intruder::member(&mesh, LEADER);
     wait("it is removed", || {
-        (mesh.cli(LEADER, &["nodes", "remove", "x1"]).code == 0).then_some(())
+        (mesh.cli(LEADER, &["server", "remove", "x1"]).code == 0).then_some(())
     });
     assert!(!intruder.gets_response());
     drop(intruder);

@@ -34,7 +34,7 @@ fn roll_out(mesh: &TestMesh, version: &str) {
 }
 
 fn wait_for_the_end(mesh: &TestMesh) {
-    let waits = ["rollout", "status", "-g", "web", "--wait", "--timeout", "120s"];
+    let waits = ["rollout", "show", "-g", "web", "--wait", "--timeout", "120s"];
     // The command also ends when the rollout is blocked, so repeat it.
     wait("the rollout ends", || (mesh.cli(0, &waits).code == 0).then_some(()));
 }
@@ -53,7 +53,7 @@ fn permit_closes_only_after_balancer_reports_server_up() {
         wait("it runs the new version", || (probe(port)? == "v2").then_some(()));
         let ready = Instant::now();
         wait("its permit closes", || {
-            let permits = mesh.json(0, "permits")?;
+            let permits = mesh.json(0, "permit list")?;
             let held = permits.as_array()?.iter().any(|it| it["node"] == *holder);
             (!held).then_some(())
         });
@@ -113,7 +113,7 @@ fn server_missing_from_balancer_gets_no_permit_until_added() {
     roll_out(&mesh, "v2");
     let reason = mesh.wait_for_blocker(0);
     assert!(reason.contains("no server n3; to add it, on lb: baton lb haproxy -g web"), "{reason}");
-    assert_eq!(mesh.json(0, "permits").unwrap().as_array().unwrap().len(), 0);
+    assert_eq!(mesh.json(0, "permit list").unwrap().as_array().unwrap().len(), 0);
     let apply = ["lb", "haproxy", "-g", "web", "--reload", "true", "--apply"];
     mesh.cli(0, &[&apply[..], &[file.to_str().unwrap()]].concat()).assert_code(0);
     balancer.haproxy.restart(&program);
@@ -129,14 +129,14 @@ fn no_permit_closes_while_the_balancers_witness_is_down() {
     let Some((mesh, mut balancer)) = start_behind_haproxy(3, "1", slow) else { return };
     roll_out(&mesh, "v2");
     let holder = wait("a permit that has begun", || {
-        let permits = mesh.json(0, "permits")?;
+        let permits = mesh.json(0, "permit list")?;
         let begun = permits.as_array()?.iter().find(|it| it["begun"] == true)?;
         begun["node"].as_str().map(str::to_owned)
     });
     balancer.kill_witness();
     let reason = mesh.wait_for_blocker(0);
     assert!(reason.contains("lb, which watches the balancer of web, is silent"), "{reason}");
-    let permits = mesh.json(0, "permits").unwrap();
+    let permits = mesh.json(0, "permit list").unwrap();
     let holders: Vec<_> = permits.as_array().unwrap().iter().map(|it| &it["node"]).collect();
     assert_eq!(holders, [&holder]);
     // An operator must be able to add servers to the balancer while a rollout waits for that.

@@ -16,13 +16,21 @@ fn sign(mesh: &TestMesh, version: &str, key: &str) -> (String, ExitOutput) {
     let source = mesh.release(version, "");
     let file = mesh.dir().join(format!("{version}.release")).to_str().unwrap().to_owned();
     let mut sign = Command::new(baton());
-    sign.env("BATON_KEY", key).args(["sign", &source, "--version", version, "--to", &file]);
+    sign.env("BATON_KEY", key).args([
+        "release",
+        "sign",
+        &source,
+        "--version",
+        version,
+        "--to",
+        &file,
+    ]);
     (file, run(&mut sign))
 }
 
 /// Gives a node a key, and restarts its daemon.
 fn use_key(mesh: &mut TestMesh, at: usize, key: &str) {
-    run_with_input(&mut mesh.command(at, &["credential", "use"]), key).assert_code(0);
+    run_with_input(&mut mesh.command(at, &["key", "use"]), key).assert_code(0);
     restart(mesh, at);
 }
 
@@ -45,7 +53,7 @@ fn server_submits_only_commands_that_its_key_allows() {
     mesh.cli(1, &["drain", "n2"]).assert_code(0);
     mesh.cli(1, &["return", "n2"]).assert_code(0);
 
-    let create = ["credential", "new", "web-team", "--group", "web"];
+    let create = ["key", "new", "web-team", "--group", "web"];
     let key = mesh.cli(0, &create).assert_code(0).stdout;
     use_key(&mut mesh, 1, &key);
     mesh.cli(1, &set_policy).assert_code(0);
@@ -53,7 +61,7 @@ fn server_submits_only_commands_that_its_key_allows() {
     assert!(audit.contains("web-team"), "{audit}");
     let refused = mesh.cli(1, &["drain", "n3"]).assert_code(2).stderr;
     assert!(refused.contains("web-team of this server may sign commands about web"), "{refused}");
-    mesh.cli(0, &["credential", "revoke", "web-team"]).assert_code(0);
+    mesh.cli(0, &["key", "remove", "web-team"]).assert_code(0);
     let refused = mesh.cli(1, &set_policy).assert_code(2).stderr;
     assert!(refused.contains("the key web-team") && refused.contains("revoked"), "{refused}");
 }
@@ -62,8 +70,7 @@ fn server_submits_only_commands_that_its_key_allows() {
 fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
     let mesh = TestMesh::start(3, "1");
     let create = |name, service| {
-        let created =
-            mesh.cli(0, &["credential", "new", name, "--service", service]).assert_code(0);
+        let created = mesh.cli(0, &["key", "new", name, "--service", service]).assert_code(0);
         created.stdout.trim().to_owned()
     };
     let (own, other) = (create("ci", "web"), create("billing-ci", "billing"));
@@ -85,8 +92,8 @@ fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
 
     let (file, signed) = sign(&mesh, "v4", &own);
     signed.assert_code(0);
-    mesh.cli(1, &["seed", &file]).assert_code(0);
-    mesh.cli(0, &["credential", "revoke", "ci"]).assert_code(0);
+    mesh.cli(1, &["release", "seed", &file]).assert_code(0);
+    mesh.cli(0, &["key", "remove", "ci"]).assert_code(0);
     for what in ["v4", &file] {
         let refused = mesh.cli(0, &["deploy", what, "-g", "web"]).assert_code(2);
         assert!(refused.stderr.contains("the key ci"), "{}", refused.stderr);
@@ -161,7 +168,7 @@ fn token_limits_groups_and_withdrawn_token_admits_nobody() {
     let token = tokens.as_array().unwrap().iter().find(billing).unwrap();
     assert_eq!((&token["uses"], &token["admitted"]), (&99.into(), &1.into()), "{tokens}");
     let id = token["token"].as_str().unwrap()[..12].to_owned();
-    mesh.cli(1, &["token", "withdraw", &id]).assert_code(0);
+    mesh.cli(1, &["token", "remove", &id]).assert_code(0);
     assert!(mesh.cli(2, &["token", "list"]).assert_code(0).stdout.contains("withdrawn"));
     let late = mesh.add_node();
     wait("it is not admitted", || {

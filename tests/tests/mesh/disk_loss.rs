@@ -8,7 +8,7 @@ use baton_tests::ports::free_port;
 use baton_tests::prober::{PortProber, probe};
 
 fn wait_for_end(mesh: &TestMesh) {
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "120s"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "120s"]).assert_code(0);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn start_clone(mesh: &TestMesh, index: usize) -> Child {
     let lines: Vec<_> = text.lines().map(other).collect();
     std::fs::write(&config, lines.join("\n")).unwrap();
     let mut daemon = Command::new(baton());
-    daemon.arg("node").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null());
+    daemon.arg("daemon").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null());
     daemon.spawn().unwrap()
 }
 
@@ -128,8 +128,8 @@ fn mesh_survives_losing_two_of_three_voter_disks_in_sequence() {
                 .contains(&format!("another node is called {name}"))
                 .then_some(())
         });
-        mesh.cli(0, &["nodes", "remove", &name]).assert_code(0);
-        for permit in mesh.json(0, "permits").unwrap().as_array().unwrap() {
+        mesh.cli(0, &["server", "remove", &name]).assert_code(0);
+        for permit in mesh.json(0, "permit list").unwrap().as_array().unwrap() {
             if permit["node"] == name.as_str() {
                 let id = permit["id"].as_str().unwrap();
                 mesh.cli(
@@ -159,13 +159,13 @@ fn dead_server_is_replaced_under_its_name_when_all_nodes_vote() {
         wait("all three vote", || (other_voters(mesh).len() == 2).then_some(()));
     };
     all_vote(&mesh);
-    let living = mesh.cli(0, &["nodes", "replace", "n3"]).assert_code(2);
+    let living = mesh.cli(0, &["server", "replace", "n3"]).assert_code(2);
     assert!(living.stderr.contains("n3 is alive"), "{}", living.stderr);
     mesh.kill_daemon(2);
     mesh.kill_all_processes(2);
     mesh.wipe(2);
     let replaced = wait("it is seen to be dead", || {
-        let output = mesh.cli(0, &["-o", "json", "nodes", "replace", "n3"]);
+        let output = mesh.cli(0, &["-o", "json", "server", "replace", "n3"]);
         (output.code == 0).then_some(output.stdout)
     });
     let replaced: serde_json::Value = serde_json::from_str(&replaced).unwrap();
@@ -193,7 +193,7 @@ fn recovery_key_lets_another_server_replace_a_lost_founder() {
     mesh.start_daemon(1);
     let name = mesh.nodes[0].name.clone();
     wait("the lost founder is removed", || {
-        (mesh.cli(1, &["nodes", "remove", &name]).code == 0).then_some(())
+        (mesh.cli(1, &["server", "remove", &name]).code == 0).then_some(())
     });
     let source = mesh.release("v2", "");
     mesh.cli(1, &["deploy", &source, "-g", "web", "--version", "v2"]).assert_code(0);

@@ -13,7 +13,7 @@ use serde_json::Value;
 fn invalid_deployments_are_rejected_and_change_nothing() {
     let mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
-    let rollouts = || mesh.json(0, "rollout status -g web").unwrap()["id"].clone();
+    let rollouts = || mesh.json(0, "rollout show -g web").unwrap()["id"].clone();
     let before = rollouts();
 
     let zero = mesh.cli(0, &["group", "set", "web", "--max-unavailable", "10%"]).assert_code(2);
@@ -70,9 +70,9 @@ fn operator_commands_are_validated_applied_and_audited() {
     mesh.cli(0, &["group", "set", "web", "--allow-half=false"]).assert_code(2);
     assert_eq!(cap(&["--max-unavailable", "1", "--allow-half=false"]).1, 1);
 
-    let never = mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(2);
+    let never = mesh.cli(0, &["rollout", "show", "-g", "web", "--wait"]).assert_code(2);
     assert!(never.stderr.contains("no rollout"), "{}", never.stderr);
-    let nobody = mesh.cli(0, &["nodes", "remove", "no such"]).assert_code(2);
+    let nobody = mesh.cli(0, &["server", "remove", "no such"]).assert_code(2);
     assert!(nobody.stderr.contains("is not a name"), "{}", nobody.stderr);
     let permit = ["rollout", "override", "26", "--fenced", "--reason", "x"];
     let permit = mesh.cli(0, &permit).assert_code(2);
@@ -83,10 +83,10 @@ fn operator_commands_are_validated_applied_and_audited() {
     let voters: Vec<_> = voters.as_array().unwrap().iter().filter_map(Value::as_str).collect();
     let names = mesh.nodes.iter().map(|node| node.name.as_str());
     let spare = names.clone().find(|name| !voters.contains(name)).unwrap();
-    let quarantined = in_json(&["nodes", "quarantine", spare, "-g", "web"]);
+    let quarantined = in_json(&["server", "quarantine", spare, "-g", "web"]);
     assert_eq!(quarantined["quarantined"], true);
-    mesh.cli(0, &["nodes", "quarantine", spare, "-g", "web", "--end"]).assert_code(0);
-    assert_eq!(in_json(&["nodes", "remove", spare])["removed"], spare);
+    mesh.cli(0, &["server", "quarantine", spare, "-g", "web", "--end"]).assert_code(0);
+    assert_eq!(in_json(&["server", "remove", spare])["removed"], spare);
     let audit = in_json(&["audit"]);
     let removed = format!("\"remove {spare} from the mesh\"");
     assert!(audit.to_string().contains(&removed), "{audit}");
@@ -125,7 +125,7 @@ fn invalid_config_is_reported_in_one_line() {
     let config = dir.path().join("baton.toml");
     let node = |text: &str| {
         std::fs::write(&config, text).unwrap();
-        let output = run(Command::new(baton()).arg("node").arg("--config").arg(&config));
+        let output = run(Command::new(baton()).arg("daemon").arg("--config").arg(&config));
         assert_ne!(output.code, 0, "{text}");
         assert_eq!(output.stderr.trim().lines().count(), 1, "{}", output.stderr);
         output.stderr
@@ -160,7 +160,7 @@ fn status_counts_serving_nodes_and_plan_reports_blockers() {
     let serving =
         |mesh: &TestMesh, at| mesh.json(at, "status").unwrap()["groups"][0]["serving"].clone();
     for at in 0..3 {
-        let rollout = mesh.json(at, "rollout status -g web").unwrap();
+        let rollout = mesh.json(at, "rollout show -g web").unwrap();
         let nodes = rollout["nodes"].as_array().unwrap();
         assert!(nodes.iter().all(|node| node["condition"] == "available"), "{rollout}");
         assert_eq!(serving(&mesh, at), 3);

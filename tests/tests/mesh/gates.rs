@@ -125,6 +125,6 @@ fn ready_but_failing_release_reaches_only_its_canary_share() {
     let blind = deploy("v4", "").assert_code(4).stdout;
     assert!(blind.contains("does not answer") && blind.contains("rollout promote"), "{blind}");
     mesh.cli(1, &["rollout", "promote", "-g", "web"]).assert_code(0);
-    mesh.cli(1, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
+    mesh.cli(1, &["rollout", "show", "-g", "web", "--wait"]).assert_code(0);
     mesh.assert_version("v4");
 }

@@ -48,7 +48,7 @@ impl<'a> Server<'a> {
         let listen = format!("0.0.0.0:{}", self.port);
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
         let mut command =
-            self.command(&["node", "--name", name, "--listen", &listen, "--agent-check", "off"]);
+            self.command(&["daemon", "--name", name, "--listen", &listen, "--agent-check", "off"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.daemon = Some(command.spawn().unwrap());
     }
@@ -95,7 +95,7 @@ fn default_token_has_an_address_that_other_machines_can_reach() {
     second.join(&format!("\u{feff}\r\n{}\r\n", token.trim())).assert_code(0);
     second.start("web2");
     wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));
-    let nodes = founder.json("nodes").unwrap();
+    let nodes = founder.json("server list").unwrap();
     let addresses = |at: usize| nodes[at]["addresses"].to_string();
     assert_eq!(
         nodes[0]["addresses"],

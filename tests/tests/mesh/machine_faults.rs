@@ -61,7 +61,7 @@ impl Drop for Mount {
 }
 
 fn wait_for_end(mesh: &TestMesh) {
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "90s"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "90s"]).assert_code(0);
 }
 
 #[test]
@@ -248,13 +248,13 @@ fn damaged_release_is_repaired_by_scrub_or_reseeding() {
     (0..3).for_each(|index| mesh.add_config(index, ""));
     mesh.settle();
     (0..3).for_each(|index| damage(&mesh, index));
-    let refused = mesh.cli(0, &["scrub", "--timeout", "1s"]).assert_code(4).stderr;
+    let refused = mesh.cli(0, &["release", "scrub", "--timeout", "1s"]).assert_code(4).stderr;
     assert!(refused.contains("baton release seed DIR --version v1"), "{refused}");
     let diagnosis = mesh.cli(0, &["doctor"]).stdout;
     assert!(diagnosis.contains("release web v1 has damage in"), "{diagnosis}");
     std::fs::rename(&source, mesh.dir().join("v1")).unwrap();
     command(DISTRIBUTION, "baton release seed").run_in_mesh(&mesh).assert_code(0);
-    mesh.cli(0, &["rollout", "rollback", "-g", "web"]).assert_code(0);
+    mesh.cli(0, &["rollback", "-g", "web"]).assert_code(0);
     mesh.assert_version("v1");
     assert_eq!([0, 1, 2].map(|index| content(&mesh, index)), ["sound"; 3]);
 }
@@ -268,9 +268,9 @@ fn a_server_outside_the_group_gets_the_files_of_a_release() {
     });
     mesh.settle();
     let source = mesh.release("v1", "");
-    mesh.cli(0, &["seed", &source, "--version", "v1"]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", "v1"]).assert_code(0);
     wait("the release is known", || {
-        mesh.cli(outsider, &["releases"]).stdout.contains("v1").then_some(())
+        mesh.cli(outsider, &["release", "list"]).stdout.contains("v1").then_some(())
     });
     let get = command(DISTRIBUTION, "baton release get");
     get.run_in_mesh(&mesh).assert_code(0);

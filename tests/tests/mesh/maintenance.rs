@@ -18,7 +18,7 @@ fn guard(mesh: &TestMesh, at: usize, script: &str) -> Command {
 }
 
 fn permits(mesh: &TestMesh, at: usize) -> usize {
-    wait("the permits", || Some(mesh.json(at, "permits")?.as_array()?.len()))
+    wait("the permits", || Some(mesh.json(at, "permit list")?.as_array()?.len()))
 }
 
 /// Starts a command under `baton guard` that runs until the test kills it, and waits until it has
@@ -68,8 +68,8 @@ fn failed_guard_keeps_server_drained_and_status_shows_the_fix() {
         assert!(stdout.contains("exit code 100") && stdout.contains("baton return n2"), "{stdout}");
     };
     assert_shows_fix(&mesh, &["status"]);
-    assert_shows_fix(&mesh, &["nodes"]);
-    assert_shows_fix(&mesh, &["permits"]);
+    assert_shows_fix(&mesh, &["server", "list"]);
+    assert_shows_fix(&mesh, &["permit", "list"]);
     mesh.kill_daemon(1);
     mesh.start_daemon(1);
     mesh.settle();
@@ -79,7 +79,7 @@ fn failed_guard_keeps_server_drained_and_status_shows_the_fix() {
     mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).assert_code(0);
     assert!(mesh.wait_for_blocker(0).contains("baton return n2"));
     mesh.cli(2, &["return", "n2"]).assert_code(0);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
     assert_eq!(permits(&mesh, 0), 0);
 }
 

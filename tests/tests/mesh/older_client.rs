@@ -73,3 +73,16 @@ fn old_and_new_daemons_distribute_in_both_directions_and_take_uploads_from_a_new
     deploy_on_new_daemon(&mesh, "v3");
     assert!(saved_bytes(&mesh, "v3") > 400_000);
 }
+
+#[test]
+fn client_of_0_6_0_is_told_to_upgrade() {
+    let Some(dpkg) = find_installed("dpkg-deb") else { return };
+    let (package, (mesh, address)) =
+        (released::package_of(released::FORMAT_6_COMMIT), start_remote_mesh());
+    let unpacked = mesh.dir().join("released");
+    run(Command::new(dpkg).arg("-x").arg(package).arg(&unpacked)).assert_code(0);
+    let mut job = Command::new(unpacked.join("usr/bin/baton"));
+    job.env("BATON_KEY", new_key(&mesh, "ci", "web", "web")).args(["--remote", &address, "deploy"]);
+    let refusal = run(job.args([&mesh.release("v1", ""), "--version", "v1"])).assert_code(2).stderr;
+    assert!(refusal.contains("upgrade baton on this machine"), "{refusal}");
+}

@@ -36,7 +36,7 @@ pub(crate) fn start_remote_mesh() -> (TestMesh, String) {
 }
 
 pub(crate) fn new_key(mesh: &TestMesh, name: &str, service: &str, group: &str) -> String {
-    let create = ["credential", "new", name, "--service", service, "--deploy", group];
+    let create = ["key", "new", name, "--service", service, "--deploy", group];
     mesh.cli(0, &create).assert_code(0).stdout.trim().to_owned()
 }
 
@@ -104,7 +104,7 @@ fn ci_job_uploads_only_new_chunks_and_rolls_back_when_rerun() {
     let foreign = std::fs::read_to_string(stranger.join("signing.key")).unwrap();
     let refused = run_job(&foreign, &address, &["deploy", "v1", "-g", "web"]);
     assert!(refused.stderr.contains("this mesh does not know the key"), "{refused:?}");
-    mesh.cli(0, &["credential", "revoke", "github"]).assert_code(0);
+    mesh.cli(0, &["key", "remove", "github"]).assert_code(0);
     let refused = wait("the key is revoked everywhere", || {
         let output = deploy("v2", "");
         (output.code != 0).then_some(output.stderr)
@@ -153,7 +153,7 @@ fn a_ci_job_deploys_through_a_witness() {
         mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).assert_code(0).stdout;
     std::fs::write(directory.join("token"), token).unwrap();
     let mut witness = Command::new(baton());
-    witness.args(["node", "--witness", "--name", "lb", "--agent-check", "off"]);
+    witness.args(["daemon", "--witness", "--name", "lb", "--agent-check", "off"]);
     witness.args(["--listen", &format!("127.0.0.1:{}", free_port()), "--remote-listen", &address]);
     witness.arg("--token-file").arg(directory.join("token")).arg("--data-dir").arg(&directory);
     let log = std::fs::File::create(directory.join("log")).unwrap();
@@ -220,7 +220,8 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let billing = new_key(&mesh, "billing-ci", "billing", "db");
     let source = mesh.release("v2", "");
     let file = mesh.dir().join("billing.release").display().to_string();
-    let sign = ["sign", &source, "--service", "billing", "--version", "v2", "--to", &file];
+    let sign =
+        ["release", "sign", &source, "--service", "billing", "--version", "v2", "--to", &file];
     run(Command::new(baton()).env("BATON_KEY", billing).args(sign)).assert_code(0);
     let release = std::fs::read(file).unwrap();
     let upload_bodies = [UploadRequest::Offer, UploadRequest::Finish].map(|last_request| {
@@ -244,7 +245,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         });
         serde_json::to_vec(&ExternallySignedCommand::sign(&thief.signer, statement)).unwrap()
     };
-    let registered = mesh.json(1, "releases").unwrap();
+    let registered = mesh.json(1, "release list").unwrap();
     let web: ReleaseId = registered[0]["id"].as_str().unwrap().parse().unwrap();
     let (group, expected) = ("db".parse().unwrap(), Generation(0));
     let deploy = NewRollout {

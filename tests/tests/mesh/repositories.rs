@@ -40,7 +40,7 @@ fn a_tag_and_a_branch_are_deployed_and_every_release_names_its_commit() {
     let commit = git(repository, &["rev-parse", "HEAD"]);
     deploy_branch.run_in_mesh(&mesh).assert_code(0);
     mesh.assert_version("second");
-    let releases = mesh.json(1, "releases").unwrap();
+    let releases = mesh.json(1, "release list").unwrap();
     let versions: Vec<_> = releases.as_array().unwrap().iter().map(|it| &it["version"]).collect();
     assert_eq!(versions, ["v42", &commit[..12]]);
     assert_eq!(releases[1]["origin"]["commit"], commit);
@@ -56,7 +56,7 @@ fn a_tag_and_a_branch_are_deployed_and_every_release_names_its_commit() {
     git(repository, &["commit", "--quiet", "--all", "--message=Third"]);
     let unbuilt = mesh.cli(0, &["deploy", &format!("{address}#main"), "-g", "web"]).assert_code(2);
     assert!(unbuilt.stderr.contains("needs systemd"), "{}", unbuilt.stderr);
-    let unbuilt = mesh.cli(0, &["seed", &format!("{address}#main")]).assert_code(2);
+    let unbuilt = mesh.cli(0, &["release", "seed", &format!("{address}#main")]).assert_code(2);
     assert!(unbuilt.stderr.contains("Only `baton deploy` and"), "{}", unbuilt.stderr);
     mesh.assert_version("second");
 }

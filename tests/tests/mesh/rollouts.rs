@@ -26,14 +26,14 @@ fn rollback_to_a_deleted_release_is_rejected_until_it_is_reseeded() {
     for version in 1..=7 {
         mesh.deploy(&format!("v{version}"));
     }
-    let back = |to: &str| mesh.cli(1, &["rollout", "rollback", "-g", "web", "--to", to]);
+    let back = |to: &str| mesh.cli(1, &["rollback", "-g", "web", "--to", to]);
     let refused = back("v1").assert_code(2);
     let expected = "no server has v1 any more; web can go back to v6, v5, v4, v3, v2.";
     assert!(refused.stderr.contains(expected), "{}", refused.stderr);
     let refused = mesh.cli(0, &["deploy", "v1", "-g", "web"]).assert_code(2).stderr;
     assert!(refused.contains("no server has v1 any more: build it again"), "{refused}");
     let source = mesh.release("v1", "");
-    mesh.cli(0, &["seed", &source, "--version", "v1"]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", "v1"]).assert_code(0);
     back("v1").assert_code(0);
     mesh.assert_version("v1");
 }
@@ -62,7 +62,7 @@ fn rollout_continues_after_the_coordinator_is_killed() {
     let leader = mesh.leader();
     let other = (leader + 1) % 4;
     let source = mesh.release("v2", "");
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", "v2"]).assert_code(0);
     let prober = PortProber::start(&mesh.ports());
     mesh.cli(other, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
     mesh.holder(other);
@@ -72,8 +72,7 @@ fn rollout_continues_after_the_coordinator_is_killed() {
         (status["leader"].as_str()? != mesh.nodes[leader].name).then_some(())
     });
     mesh.start_daemon(leader);
-    mesh.cli(other, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
-        .assert_code(0);
+    mesh.cli(other, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
     let downtime = prober.finish();
     assert_eq!(downtime.max_down, 1, "{downtime:?}");
     mesh.assert_version("v2");
@@ -85,7 +84,7 @@ fn killed_holder_keeps_its_permit_and_resumes() {
     mesh.deploy_with_mode("v1", "drained");
     let leader = mesh.leader();
     let source = mesh.release("v2", "");
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", "v2"]).assert_code(0);
     let prober = PortProber::start(&mesh.ports());
     // Open connections keep a service from being stopped. The leader's service gets none, so that
     // the leader finishes its restart. Another test covers the death of the leader.
@@ -99,7 +98,7 @@ fn killed_holder_keeps_its_permit_and_resumes() {
     });
     let name = mesh.nodes[holder].name.clone();
     wait("it drains", || {
-        let permits = mesh.json(leader, "permits")?;
+        let permits = mesh.json(leader, "permit list")?;
         (permits[0]["begun"] == true).then_some(())
     });
     let ports = mesh.ports();
@@ -111,13 +110,13 @@ fn killed_holder_keeps_its_permit_and_resumes() {
     });
     // The permit must stay open even after its request to begin has expired, which takes 5 s.
     std::thread::sleep(Duration::from_secs(3));
-    let permits = mesh.json(leader, "permits").unwrap();
+    let permits = mesh.json(leader, "permit list").unwrap();
     let holders: Vec<_> = permits.as_array().unwrap().iter().map(|it| &it["node"]).collect();
     assert_eq!(holders, [&name], "its permit is open, and with a cap of 1 nobody else has one");
     assert_eq!(pids(), before, "nobody's service was due to stop, not even the holder's");
     mesh.start_daemon(holder);
     drop(open);
-    mesh.cli(leader, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
+    mesh.cli(leader, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"])
         .assert_code(0);
     let downtime = prober.finish();
     assert_eq!(downtime.max_down, 1, "{downtime:?}");
@@ -143,7 +142,7 @@ fn server_that_is_already_down_counts_against_the_cap() {
     let mut others = mesh.ports();
     others.remove(dead);
     let prober = PortProber::start(&others);
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", "v2"]).assert_code(0);
     mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
     let reason = mesh.wait_for_blocker(leader);
     assert!(reason.contains(&format!("{} is silent", mesh.nodes[dead].name)), "{reason}");
@@ -172,7 +171,7 @@ fn without_a_quorum_nothing_is_granted_and_chunks_still_spread() {
         .spawn()
         .unwrap();
     wait("the release reaches the other living node", || {
-        let releases = mesh.json(living, "releases")?;
+        let releases = mesh.json(living, "release list")?;
         let found = releases.as_array()?.iter().find(|it| it["version"] == "v2")?;
         (found["staged_here"] == true).then_some(())
     });
@@ -193,11 +192,11 @@ fn waiting_command_reports_a_lost_quorum() {
     mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).assert_code(0);
     mesh.kill_daemon(1);
     mesh.kill_daemon(2);
-    let waited = mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(6);
+    let waited = mesh.cli(0, &["rollout", "show", "-g", "web", "--wait"]).assert_code(6);
     assert!(waited.stderr.contains("no quorum"), "{}", waited.stderr);
     mesh.start_daemon(1);
     mesh.start_daemon(2);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait"]).assert_code(0);
     mesh.assert_version("v2");
 }
 
@@ -206,7 +205,7 @@ fn a_node_finds_the_mesh_again_when_its_bootstrap_address_is_gone() {
     let mut mesh = TestMesh::start(4, "1");
     // The first node admitted all others, so they were given only its address.
     let mark = "later-than-the-voters";
-    mesh.cli(0, &["credential", "new", mark, "--all-groups"]).assert_code(0);
+    mesh.cli(0, &["key", "new", mark, "--all-groups"]).assert_code(0);
     wait("the last one has the log and the others' addresses on its disk", || {
         let disk = std::fs::read(mesh.data_dir(3).join("state.redb")).ok()?;
         let disk = String::from_utf8_lossy(&disk);

@@ -56,7 +56,7 @@ impl Witness {
         );
         std::fs::write(dir.join("baton.toml"), text).unwrap();
         let mut daemon = namespace.command(baton());
-        daemon.args(["node", "--config"]).arg(dir.join("baton.toml"));
+        daemon.args(["daemon", "--config"]).arg(dir.join("baton.toml"));
         daemon.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let witness = Self(daemon.spawn().unwrap());
         wait("the witness votes", || {
@@ -125,8 +125,7 @@ fn clocks_that_jump_a_day_back_or_a_year_ahead_change_nothing() {
         mesh.cli(0, &deploy).assert_code(0);
         mesh.holder(0);
         set(&mesh, index, offset);
-        mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
-            .assert_code(0);
+        mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
         mesh.assert_version(version);
     }
     assert_eq!(prober.finish().max_down, 1);

@@ -25,7 +25,7 @@ fn server_fetches_only_changed_chunks_while_the_seed_is_off() {
     seed.wait_for("baton status -o json | grep '\"voters_to_spare\":1'");
     late.output("systemctl stop baton");
     seed.output("echo changed >>shop/large");
-    seed.wait_for("baton seed ./shop --version v2");
+    seed.wait_for("baton release seed ./shop --version v2");
     let has_new_file = format!(
         "sha256sum /var/lib/baton/releases/shop/*/tree/large | grep {}",
         seed.output("sha256sum <shop/large | cut -c 1-64")

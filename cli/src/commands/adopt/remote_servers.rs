@@ -49,7 +49,7 @@ impl RemoteServers {
         let mut hosts = arguments.with.clone();
         if hosts.is_empty() {
             let entry_server = laptop.connect()?;
-            let mut nodes: Vec<NodeView> = entry_server.run_json("nodes", Input::Empty)?;
+            let mut nodes: Vec<NodeView> = entry_server.run_json("server list", Input::Empty)?;
             nodes.retain(|node| {
                 node.role == MemberRole::Member && Some(&node.name) != arguments.balancer.as_ref()
             });

@@ -15,47 +15,11 @@ use tracing_subscriber::registry::LookupSpan;
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-/// Pairs of log target prefixes: the one that a `RUST_LOG` filter may use, and the actual module
-/// path.
-const TARGET_ALIASES: [(&str, &str); 8] = [
-    ("baton_node::net", "baton_net"),
-    ("baton_node::balancer", "baton_balancer"),
-    ("baton_node::service", "baton_service"),
-    ("baton_node::store", "baton_host::store"),
-    ("baton_node::store::image", "baton_files::image"),
-    ("baton_node::keys", "baton_host::keys"),
-    ("baton_node::connection", "baton_host::connection"),
-    ("baton_node::host::http_client", "baton_api::http_client"),
-];
-
-/// Extends a filter, so that its directives for `baton_node` also apply to the crates in
-/// `TARGET_ALIASES`.
-fn expand_aliases(filter: &str) -> String {
-    let split_target = |directive| {
-        str::split_at(directive, directive.find(['[', '=']).unwrap_or(str::len(directive)))
-    };
-    let mut directives = Vec::from_iter(
-        filter.split(',').map(split_target).filter(|(target, _)| !target.is_empty()),
-    );
-    // Of two directives for the same target, the later one wins. Sorting puts the more specific one
-    // last.
-    directives.sort_by_key(|(target, _)| target.len());
-    let aliased_directives = directives.iter().flat_map(|(target, suffix)| {
-        TARGET_ALIASES.iter().filter_map(move |(alias, module_path)| {
-            let submodule =
-                target.strip_prefix(alias).or(alias.starts_with(target).then_some(""))?;
-            Some(format!("{module_path}{submodule}{suffix}"))
-        })
-    });
-    Vec::from_iter(aliased_directives.chain([filter.to_owned()])).join(",")
-}
-
 /// Installs the global subscriber, with the filter from `RUST_LOG`.
 pub fn start(format: LogFormat) {
-    let filter = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let filter = filter.and_then(|directives| EnvFilter::try_new(expand_aliases(&directives)).ok());
-    let default_filter = || EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
-    let builder = tracing_subscriber::fmt().with_env_filter(filter.unwrap_or_else(default_filter));
+    let default_filter = |_| EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(default_filter));
     let builder = builder.with_ansi(stderr().is_terminal()).with_writer(stderr);
     match (format, JournalSocket::for_stderr()) {
         (LogFormat::Json, _) => builder.json().flatten_event(true).init(),
@@ -161,29 +125,4 @@ impl Visit for JournalFields {
 /// newline.
 fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns whether `filter` enables debug events of the nginx module, and of the store.
-    fn enabled_targets(filter: &str) -> [bool; 2] {
-        let log = tracing_subscriber::fmt().with_env_filter(expand_aliases(filter)).finish();
-        tracing::subscriber::with_default(log, || {
-            [
-                tracing::enabled!(target: "baton_balancer::nginx::controller", Level::DEBUG),
-                tracing::enabled!(target: "baton_host::store::disk", Level::DEBUG),
-            ]
-        })
-    }
-
-    #[test]
-    fn baton_node_filters_also_apply_to_aliased_crates() {
-        assert_eq!(enabled_targets("info"), [false, false]);
-        assert_eq!(enabled_targets("info,baton_node=debug"), [true, true]);
-        assert_eq!(enabled_targets("baton_node::balancer::nginx=debug"), [true, false]);
-        assert_eq!(enabled_targets("baton_node::balancer=warn,baton_node=debug"), [false, true]);
-        assert_eq!(enabled_targets("baton_node=debug,baton_host::store=warn"), [true, false]);
-    }
 }

@@ -9,10 +9,10 @@ use std::process::Command;
 use std::sync::Arc;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
-use baton_host::config::Config;
 use baton_host::keys::KeyError;
 use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
+use baton_protocol::node::StartError;
 use config_flags::ConfigFlags;
 
 use crate::options::global::GlobalOptions;
@@ -32,33 +32,13 @@ pub struct Arguments {
     /// Config file [default: /etc/baton/node.toml, if it exists].
     #[arg(long, env = "BATON_CONFIG")]
     config: Option<PathBuf>,
-    /// Print an example config file that explains every key, and exit.
-    #[arg(long, hide = true)]
-    example_config: bool,
-    /// Join token itself, as the first release took it.
-    #[arg(long, hide = true)]
-    token: Option<String>,
     #[command(flatten)]
     config_flags: ConfigFlags,
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    if arguments.example_config {
-        crate::terminal::output::print_line(&Config::example());
-        return Ok(Exit::Done);
-    }
-    let Arguments { config, token, config_flags: keys, .. } = arguments;
-    if token.is_some() {
-        eprint_line(
-            "warning: other users of this machine can see a token in arguments: use --token-file",
-        );
-    }
-    let globals = globals.clone();
-    let read_config = move || {
-        load_config(&globals, config.clone(), |key| {
-            if key == "token" { token.clone() } else { keys.get(key) }
-        })
-    };
+    let (Arguments { config, config_flags }, globals) = (arguments, globals.clone());
+    let read_config = move || load_config(&globals, config.clone(), |key| config_flags.get(key));
     let config = read_config()?;
     logging::start(config.monitoring.log_format);
     let result =
@@ -89,6 +69,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 NodeError::NoMesh
                 | NodeError::NoTokenFile(_)
                 | NodeError::StateLost { .. }
+                | NodeError::Unreadable(StartError::NeedsMigration(_))
                 | NodeError::Keys(KeyError::FormatV1(_)),
             ) => Exit::Paused,
             DaemonError::Node(NodeError::CopiedDataDir { .. }) => Exit::Refused,

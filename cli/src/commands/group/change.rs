@@ -11,12 +11,9 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::{self, suggest};
 use baton_api::view::{GroupView, MeshStatus};
-use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, NodeName, ServiceName};
-use baton_base::level::Level;
+use baton_base::id::{GroupName, ServiceName};
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::preview::ChangePreview;
-use baton_rollout::cluster::document::values::ConfigValue as _;
 
 use super::options::DocumentOptions;
 use super::policy_options::PolicyOptions;
@@ -142,51 +139,12 @@ impl GroupChange {
         mesh: &MeshHandle,
         status: &MeshStatus,
     ) -> Result<ChangeProposal, CommandError> {
-        let view = status.group(&self.group);
-        // Group documents exist since baton 0.6, which is level (feature version) 6.
-        let has_documents =
-            status.level.as_ref().is_some_and(|level| Level(level.highest) >= Level::SIXTH);
-        let DocumentView { document: before, generation, .. } = match has_documents {
-            true => mesh.run_step(SetupStep::Document(self.group.clone())).await?,
-            false if self.is_file() => {
-                return Err(CommandError::refused(format!(
-                    "the servers have an older baton, which takes no such file: {}",
-                    suggest(Fix::upgrade())
-                )));
-            }
-            false => legacy_document(&self.group, view),
-        };
+        let DocumentView { document: before, generation, .. } =
+            mesh.run_step(SetupStep::Document(self.group.clone())).await?;
         let after = self.apply_to(&before)?;
-        check_frontend(view, &before, &after)?;
-        let preview = match has_documents {
-            true => {
-                mesh.run_step(SetupStep::Preview(Box::new(DocumentRequest::preview(
-                    after.clone(),
-                    generation,
-                ))))
-                .await?
-            }
-            // Without documents, the site and an existing port cannot be changed. Kinds, domains
-            // and `behind` need level 5.
-            false
-                if before.site != after.site
-                    || after.directory.is_some()
-                    || before.port.is_some_and(|port| after.port != Some(port))
-                    || status
-                        .level
-                        .as_ref()
-                        .is_none_or(|level| Level(level.mesh) < Level::FIFTH)
-                        && (after.kind.is_some()
-                            || !after.domains.is_empty()
-                            || !after.behind.is_empty()) =>
-            {
-                return Err(CommandError::refused(format!(
-                    "the servers have an older baton, which cannot make this change: {}",
-                    suggest(Fix::upgrade())
-                )));
-            }
-            false => ChangePreview::default(),
-        };
+        check_frontend(status.group(&self.group), &before, &after)?;
+        let request = DocumentRequest::preview(after.clone(), generation);
+        let preview = mesh.run_step(SetupStep::Preview(Box::new(request))).await?;
         Ok(ChangeProposal { before, after, generation, preview })
     }
 
@@ -254,28 +212,6 @@ impl GroupChange {
             _ => relay,
         })
     }
-}
-
-/// Builds a partial document from the status of a mesh that runs baton 0.5, which has no documents.
-/// It is enough to provision the servers.
-fn legacy_document(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
-    let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
-    let parse_names = |names: &BTreeSet<String>| {
-        names.iter().filter_map(|name| NodeName::parse_value(name).ok()).collect_set()
-    };
-    let mut document = GroupDocument {
-        servers: parse_names(&settings.servers),
-        balancers: parse_names(&settings.balancers),
-        builder: settings.builder.and_then(|name| name.parse().ok()),
-        kind: settings.kind,
-        port: settings.port,
-        second_port: settings.second_port,
-        domains: settings.domains.names,
-        own_certificate: settings.domains.has_own_certificate,
-        ..GroupDocument::new(group)
-    };
-    document.set_external_balancer(settings.behind);
-    DocumentView { exists: view.is_some(), generation: 0, document }
 }
 
 /// Rejects frontend settings (balancers, domains, ports) that a command could not finish setting

@@ -7,7 +7,6 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
-use baton_base::level::Level;
 use baton_files::runnable::SERVICE_FILE;
 use baton_provision::conversion::{ConversionProposal, ConversionTarget, keys};
 use serde_json::json;
@@ -51,12 +50,6 @@ pub async fn run(
     );
     let status = mesh.status().await?;
     let group = group.into_option().select(&status.groups)?;
-    if status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
-        return Err(CommandError::refused(format!(
-            "a conversion needs level 6. Once all servers have this version of baton: {}",
-            suggest(Fix::raise_level())
-        )));
-    }
     if status.group(&group).and_then(|view| view.rollout).is_some_and(|state| !state.is_finished())
     {
         return Err(CommandError {
@@ -153,8 +146,7 @@ pub async fn run(
         baton_files::file::replace(Path::new(SERVICE_FILE), text)
             .map_err(|error| CommandError::error(format!("{SERVICE_FILE}: {error}")))?;
     }
-    // Version 0.6.0 does not put the port back when it converts back.
-    if !back && status.level.as_ref().is_some_and(|level| Level(level.mesh) >= Level::SEVENTH) {
+    if !back {
         let has_changed =
             conversion::move_layout_to_group(&mesh, &group, &all_servers).await.map_err(|failed| {
                 let message = format!(

@@ -10,7 +10,6 @@ use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
-use baton_base::level::Level;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::preview::RemovedItem;
@@ -309,7 +308,6 @@ impl GroupChange {
             && after.balancers.is_subset(&preview.bare)
             && !after.has_balancer_site()
             && !has_port_80
-            && status.level.as_ref().is_some_and(|level| Level(level.mesh) >= Level::SIXTH)
     }
 
     /// Returns the servers that this command must provision, each with the affected roles.

@@ -48,7 +48,7 @@ pub struct Arguments {
     #[arg(long, value_name = "PATTERN")]
     grep: Option<String>,
     /// Show only this server. A name that the mesh does not have, or one with a user, is reached over ssh with your own keys.
-    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = parse_destination)]
+    #[arg(long = "server", value_name = "[USER@]SERVER", value_parser = parse_destination)]
     on: Option<String>,
     /// Show only the server on which the command runs.
     #[arg(long, hide = true, conflicts_with = "on")]

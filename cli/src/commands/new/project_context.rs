@@ -87,9 +87,7 @@ impl ProjectContext {
                 .iter()
                 .map(|node| (node.name.clone(), root_prefix(&node.name)))
                 .collect_map(),
-            // An older baton does not support this step. Then only the ports of the groups are
-            // known.
-            listening_ports: mesh.run_step(SetupStep::ListeningPorts).await.unwrap_or_default(),
+            listening_ports: mesh.run_step(SetupStep::ListeningPorts).await?,
             nodes,
             groups: status.groups,
             options: String::new(),

@@ -11,7 +11,6 @@ use baton_deploy::input::FileInput;
 use baton_deploy::spread::{ReleaseReceiver, ReleaseSpread};
 use baton_deploy::{build, plain, plan, seeding};
 use baton_source::definition::service_of;
-use baton_spec::service;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
@@ -20,7 +19,7 @@ use crate::options::group::GroupOption;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
 use crate::provision::settings::find_group;
-use crate::terminal::output::{eprint_line, print_line, show};
+use crate::terminal::output::{eprint_line, show};
 use crate::transfer;
 
 /// Create a release from a directory, a file or an image, and spread it to a group's servers without activating it.
@@ -33,11 +32,12 @@ use crate::transfer;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Directory or file to release, file of `baton release sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
-    #[arg(required_unless_present_any = ["example_config", "image"], default_value_if("image", ArgPredicate::IsPresent, "."))]
-    source: Option<String>,
-    /// Print an example baton.toml that explains every key, and exit.
-    #[arg(long, hide = true)]
-    example_config: bool,
+    #[arg(
+        required = false,
+        required_unless_present = "image",
+        default_value_if("image", ArgPredicate::IsPresent, ".")
+    )]
+    source: String,
     #[command(flatten)]
     group: GroupOption,
     /// Service that the release is for, instead of the one in baton.toml.
@@ -68,10 +68,6 @@ struct SpreadResult<'a> {
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { source, group, mut service, version, wait, timeout, asset, image, .. } =
         arguments;
-    let Some(source) = source.filter(|_| !arguments.example_config) else {
-        print_line(service::EXAMPLE.trim_end());
-        return Ok(Exit::Done);
-    };
     let (context, asset, image) = (globals.client_context(), asset.into(), image.into());
     let source = match transfer::uploaded_source(globals)? {
         Some(source) => source,

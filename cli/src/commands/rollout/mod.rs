@@ -31,7 +31,6 @@ use baton_api::shell;
 #[derive(Debug, clap::Subcommand)]
 pub enum RolloutSubcommand {
     /// Show the last rollout of a group.
-    #[command(alias = "status")]
     Show {
         #[command(flatten)]
         on: GroupOption,
@@ -54,8 +53,6 @@ pub enum RolloutSubcommand {
     Promote(GroupOption),
     /// Stop a rollout for good: updated servers stay updated, and no others begin.
     Abort(GroupOption),
-    #[command(hide = true)]
-    Rollback(rollback::Arguments),
     /// Close the permit of a server that never comes back.
     Override {
         /// Permit to close, as listed by `baton permit list`.
@@ -114,7 +111,6 @@ pub async fn run(globals: &GlobalOptions, command: RolloutSubcommand) -> Command
             run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Abort)
                 .await
         }
-        RolloutSubcommand::Rollback(arguments) => rollback::run(globals, arguments).await,
         RolloutSubcommand::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: user_name() };
             globals.client().override_permit(&permit, &request).await?;

@@ -89,9 +89,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             }
         })
     };
-    // A leader that runs baton 0.5.0 does not set `ordered_back`, so infer it from `goes_back`.
-    let is_rollback_rollout = last_rollout.ordered_back
-        || (last_rollout.goes_back && !last_rollout.back && last_rollout.previous.is_some());
+    let is_rollback_rollout = last_rollout.ordered_back;
     let target = last_rollout
         .previous
         .as_ref()

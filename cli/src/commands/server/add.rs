@@ -12,7 +12,6 @@ use baton_api::requirements::RequirementsRequest;
 use baton_api::settings::SettingsEffects;
 use baton_api::shell::suggest;
 use baton_base::id::{GroupName, NodeName};
-use baton_base::level::Level;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use serde_json::json;
 
@@ -108,10 +107,7 @@ pub async fn run(
     };
     // If the command is relayed, the laptop has already printed this warning.
     if !separate_files && !relay::is_relayed() && !hosts.iter().all(serves_already) {
-        // From level (feature version) 7 on, a server that lacks the group's files gets no traffic.
-        let withholds_traffic =
-            !as_is && status.level.as_ref().is_some_and(|level| level.mesh >= Level::SEVENTH.0);
-        warn_of_local_data(&mesh, group, withholds_traffic).await;
+        warn_of_local_data(&mesh, group, !as_is).await?;
     }
     let (member_hosts, new_hosts): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
@@ -226,7 +222,7 @@ async fn check_alike(
     servers: &[NodeName],
 ) -> Result<(), CommandError> {
     let client = globals.client();
-    // An older daemon has no preview, and the addition itself reports any other obstacle.
+    // The addition itself reports any obstacle.
     let Ok(DocumentView { mut document, generation, .. }) = client.document(group).await else {
         return Ok(());
     };
@@ -256,15 +252,14 @@ async fn restart(
 }
 
 /// Warns that a new server will not have the files that are stored on the group's only server.
-async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, withholds_traffic: bool) {
-    // An older daemon does not support this step. The warning at the end of the command then covers
-    // the separate files.
-    let effects = mesh
-        .run_step::<SettingsEffects>(SetupStep::Effects(group.clone()))
-        .await
-        .unwrap_or_default();
+async fn warn_of_local_data(
+    mesh: &MeshHandle,
+    group: &GroupName,
+    withholds_traffic: bool,
+) -> Result<(), CommandError> {
+    let effects: SettingsEffects = mesh.run_step(SetupStep::Effects(group.clone())).await?;
     if effects.local_data.is_empty() {
-        return;
+        return Ok(());
     }
     let consequence = match withholds_traffic {
         true => "A new server gets no users until it shares that storage",
@@ -275,6 +270,7 @@ async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, withholds_traf
          server is meant to have its own files, add --separate-files",
         effects.local_data.join(", ")
     ));
+    Ok(())
 }
 
 /// Rejects servers that do not meet the requirements of the group's release, before they count as

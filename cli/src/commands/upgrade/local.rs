@@ -259,8 +259,7 @@ async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), Strin
         .map_err(|reason| format!("{reason} (journalctl -u baton)"))
 }
 
-/// Returns whether a leader has responded and has a report from this node. With older versions,
-/// only the first can be checked.
+/// Returns whether a leader has responded and has a report from this node.
 fn is_seen_by_leader(status: &MeshStatus) -> bool {
     let is_unreachable =
         status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());

@@ -30,14 +30,7 @@ use crate::workflow::{self, StoppedWorkflow};
 
 /// Script that runs the binary of an unpacked package on a server. A binary that does not work
 /// there fails before anything has changed.
-///
-/// The installed binary runs instead in two cases: if the new one is too old to have `upgrade`, and
-/// for a downgrade to the kept package, which baton 0.5.0 would overwrite.
 const UPGRADE_SCRIPT: &str = r#""$program" --version >/dev/null
-"$program" help upgrade >/dev/null 2>&1 || program=/usr/bin/baton
-for kept in /var/lib/baton/previous.deb /var/lib/baton/previous-baton; do
-  if [ -f $kept ] && [ "$(sha256sum <$kept)" = "$(sha256sum <"$file")" ]; then program=/usr/bin/baton; fi
-done
 "$program" upgrade --here "$file""#;
 
 /// Install a package of baton on all servers, one after the other. The services keep running.
@@ -64,7 +57,7 @@ pub struct Arguments {
     #[arg(long, conflicts_with_all = ["only", "login"])]
     here: bool,
     /// Upgrade only these servers, for example to try the new version.
-    #[arg(long = "server", alias = "only", value_name = "SERVER", value_delimiter = ',')]
+    #[arg(long = "server", value_name = "SERVER", value_delimiter = ',')]
     only: Vec<String>,
     /// Login for a server that ssh cannot reach by its name: web2=admin@10.0.0.2
     #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = parse_login)]
@@ -86,6 +79,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
+    check_upgradable(&status)?;
     check_idle(&status)?;
     if arguments.here {
         let platform = ServerPlatform::detect_local()?;
@@ -146,6 +140,29 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
+fn mesh_level(status: &MeshStatus) -> Level {
+    status.level.as_ref().map(|level| Level(level.mesh)).unwrap_or_default()
+}
+
+/// Rejects a mesh whose rules this binary does not have. An older baton leaves each server's upgrade
+/// to the new binary, so this also stops the upgrades that it runs.
+fn check_upgradable(status: &MeshStatus) -> Result<(), CommandError> {
+    let (level, previous) = (mesh_level(status), Level::PREVIOUS);
+    if level >= previous || status.node.is_none() {
+        return Ok(());
+    }
+    let advice = match status.level.as_ref().is_some_and(|it| it.highest >= previous.0) {
+        true => format!("Raise it first: {}", suggest(Fix::raise_level())),
+        false => format!(
+            "On each server, install the package by hand, and run: {}",
+            suggest(Fix::migrate())
+        ),
+    };
+    Err(CommandError::refused(format!(
+        "nothing was installed: the mesh is at level {level}, and this upgrade needs level {previous}. {advice}"
+    )))
+}
+
 /// Rejects a package that is too old for the level (feature version) of the mesh, which would
 /// reject its daemon.
 fn check_level(
@@ -154,17 +171,12 @@ fn check_level(
     package: &Package,
     server: Option<&SshSession>,
 ) -> Result<(), CommandError> {
-    let mesh_level = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
-    if mesh_level == Level::LOWEST {
-        return Ok(());
-    }
+    let mesh_level = mesh_level(status);
     // Avoid the temporary directory, which may be mounted `noexec`.
     let parent = if server.is_some() { Path::new("/var/lib") } else { &globals.data_dir };
-    let query = format!(
-        r#""$program" --version >/dev/null; "$program" level highest || echo {}"#,
-        Level::LOWEST
-    );
-    let script = package.kind.unpack_script(&ssh::shell_quote(&parent.to_string_lossy()), &query);
+    // A binary without this command is older than any mesh that can be upgraded.
+    let query = r#""$program" --version >/dev/null; "$program" level highest || echo 0"#;
+    let script = package.kind.unpack_script(&ssh::shell_quote(&parent.to_string_lossy()), query);
     // Run the binary on the server, because this machine may have another OS or CPU than the
     // package needs.
     let input = ssh::Input::File(package.open()?);

@@ -51,7 +51,7 @@ async fn keep(globals: &GlobalOptions, (host, server): (&str, &MeshHandle), ip: 
         Ok(true) => {
             super::print_status(globals, host, &format!("is behind NAT, and also announces {ip}"))
         }
-        // An older baton does not know the step. Servers in one network do not need it.
+        // Servers in one network do not need the address.
         Err(failed) => super::print_status(
             globals,
             host,

@@ -44,11 +44,7 @@ pub fn install(
             server.host, package.version
         )));
     }
-    // Three early releases all report version 0.1.0. Only the last of them has levels, which tells
-    // it from the others.
-    if package.is_installed_on(platform)
-        && server.run("baton level highest", Input::Empty)?.succeeded
-    {
+    if package.is_installed_on(platform) {
         return Ok(false);
     }
     let output = server.run(&package.kind.install_script(), Input::File(package.open()?))?;
@@ -187,7 +183,6 @@ pub async fn replace_key(
     let name =
         without_user(host).parse().or_else(|_| "operator".parse()).map_err(CommandError::error)?;
     let key: String = mesh.run_step(SetupStep::Key(name, rights)).await?;
-    // An older baton knows `baton key use` only by this name.
-    let output = server.run("baton credential use", Input::Text(&key))?;
+    let output = server.run("baton key use", Input::Text(&key))?;
     output.succeeded.then_some(()).ok_or_else(|| key_error(last_line(&output.stderr)))
 }

@@ -7,7 +7,7 @@ module: info
 short_description: Show the state of a mesh
 version_added: 0.1.0
 description:
-  - Returns what C(baton status), C(baton nodes), C(baton group list) and C(baton releases) show.
+  - Returns what C(baton status), C(baton server list), C(baton group list) and C(baton release list) show.
   - Any server of the mesh can answer.
 author:
   - The baton project (!UNKNOWN)
@@ -90,9 +90,9 @@ def main():
     module.exit_json(
         changed=False,
         status=status,
-        nodes=baton.ask("nodes"),
+        nodes=baton.ask("server", "list"),
         groups=groups,
-        releases=baton.ask("releases"),
+        releases=baton.ask("release", "list"),
     )
 
 

@@ -7,7 +7,7 @@ module: release
 short_description: Make a release, and spread it to the servers
 version_added: 0.1.0
 description:
-  - Makes a release from a directory, a release file or a git repository, as C(baton seed) does.
+  - Makes a release from a directory, a release file or a git repository, as C(baton release seed) does.
   - The servers fetch the release, and no service changes. To install it, use M(baton.mesh.rollout).
   - A build needs the variables of a group. For a project with a C([build]), use O(baton.mesh.rollout#module:project) instead.
 author:
@@ -15,7 +15,7 @@ author:
 options:
   source:
     description:
-      - Directory with a C(baton.toml), or file that C(baton sign) has written, on the managed server.
+      - Directory with a C(baton.toml), or file that C(baton release sign) has written, on the managed server.
       - Or the address of a git repository, such as V(github:acme/shop@v42) or V(git+ssh://git@git.example.org/shop#main).
     type: str
     required: true
@@ -108,14 +108,14 @@ def main():
         # baton would name the release after the time, and each run would make another one.
         module.fail_json(msg="%s is a directory: name the version of its release" % source)
     if module.check_mode:
-        releases = baton.ask("releases")
+        releases = baton.ask("release", "list")
         known = any(is_known(release, source, version, service) for release in releases)
         module.exit_json(changed=not known)
     arguments = [source]
     for option, value in (("--version", version), ("--service", service)):
         if value is not None:
             arguments += [option, value]
-    release = baton.ask("seed", *arguments)
+    release = baton.ask("release", "seed", *arguments)
     module.exit_json(changed=not release["known"], release=release)
 
 

@@ -145,12 +145,12 @@ def to_arguments(params, last):
     group, version = params["group"], params["version"]
     limits = ["--timeout", params["timeout"]]
     if is_under_way(last, version):
-        return ["rollout", "status", "-g", group] + (["--wait"] + limits if params["wait"] else [])
+        return ["rollout", "show", "-g", group] + (["--wait"] + limits if params["wait"] else [])
     if not params["wait"]:
         limits.append("--no-wait")
     if not params["rollback"]:
         return ["deploy", version] + deploy_options(params)
-    arguments = ["rollout", "rollback", "-g", group] + limits
+    arguments = ["rollback", "-g", group] + limits
     # Without --to, baton turns a rollout back that is still in progress.
     if last is not None and not last["over"] and last["previous"] == version:
         return arguments
@@ -201,7 +201,7 @@ def main():
     if module.check_mode:
         module.exit_json(changed=True, diff=diff)
     # A group without any rollout has no status.
-    last = baton.run("rollout", "status", "-g", group).data
+    last = baton.run("rollout", "show", "-g", group).data
     finish(baton, baton.run(*to_arguments(module.params, last)), diff)
 
 

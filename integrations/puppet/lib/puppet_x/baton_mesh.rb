@@ -231,7 +231,7 @@ module BatonMesh
       return unless @group['rollout']
 
       # The exit code of this command describes the rollout, so only a missing answer is an error.
-      code, output, messages = BatonMesh.execute(['rollout', 'status', "--group=#{group}", '-o', 'json'])
+      code, output, messages = BatonMesh.execute(['rollout', 'show', "--group=#{group}", '-o', 'json'])
       raise BatonMesh.failure(code, messages) if output.empty?
 
       rollout = JSON.parse(output)
@@ -271,7 +271,7 @@ module BatonMesh
 
     # Reports the end of the last rollout. A new rollout of a failed version would take a server down in every run of the agent.
     def follow(options)
-      BatonMesh.call('rollout', 'status', '--wait', *options)
+      BatonMesh.call('rollout', 'show', '--wait', *options)
     rescue Error => e
       raise unless @unfinished['over']
 
@@ -281,7 +281,7 @@ module BatonMesh
     def go_back(version, options)
       # Without --to, baton turns back a rollout that is still in progress.
       in_progress = @unfinished && !@unfinished['over'] && @unfinished['previous'] == version
-      BatonMesh.call('rollout', 'rollback', *options, *("--to=#{version}" unless in_progress))
+      BatonMesh.call('rollback', *options, *("--to=#{version}" unless in_progress))
     end
 
     # Returns whether the group has had this version or a newer one. `baton deploy` refuses such a version.
@@ -294,7 +294,7 @@ module BatonMesh
 
     # Returns the sequence number of each version of a service.
     def sequences(service)
-      releases = BatonMesh.call('releases').select { |release| release['registered'] && release['service'] == service }
+      releases = BatonMesh.call('release', 'list').select { |release| release['registered'] && release['service'] == service }
       releases.to_h { |release| release.values_at('version', 'sequence') }
     end
   end

@@ -37,7 +37,6 @@ impl ApiClient {
         };
         let response = response.map_err(UploadError::Interrupted)?;
         response.decode(route.decode).map_err(|error| match (response.status, error.exit) {
-            (StatusCode::NOT_FOUND, _) => UploadError::Unsupported(error),
             (StatusCode::SERVICE_UNAVAILABLE, Exit::Error) => UploadError::Interrupted(error),
             _ => UploadError::Failed(error),
         })

@@ -15,29 +15,22 @@ pub struct BalancerView {
     /// Path of the service's HTTP readiness check, if its release defines one.
     pub check_path: Option<String>,
     /// Whether the servers speak only HTTP/2, as those of gRPC do.
-    #[serde(default)]
     pub is_http2: bool,
     /// Whether the group's release is a process, and not files that a web server shares with other sites; `None` before the first one.
-    #[serde(default)]
     pub has_process: Option<bool>,
     /// Backend that this node reads for the group; empty if there is none.
-    #[serde(default)]
     pub backend: String,
     /// Whether this node reads a balancer in front of the group.
     pub read_here: bool,
     /// Whether any node reads a balancer in front of the group.
-    #[serde(default)]
     pub watched: bool,
     /// Whether the configuration of this node lets it change the servers of a backend.
-    #[serde(default)]
     pub may_follow: bool,
     /// Program that this node reads for the group, if any.
-    #[serde(default)]
     pub balancer: Option<crate::balancer_kind::BalancerKind>,
     /// Strategy of the group's rollouts.
     pub strategy: RolloutStrategy,
     /// Stats socket at which this node expects HAProxy.
-    #[serde(default)]
     pub socket: PathBuf,
     /// Server-state file that this node keeps for HAProxy.
     pub state_file: PathBuf,

@@ -19,7 +19,6 @@ pub struct CredentialView {
     /// Groups to which the key may deploy releases of these services.
     pub deployments: Vec<String>,
     /// Further rights of the key in these groups.
-    #[serde(default)]
     pub permissions: Vec<Permission>,
     /// Groups about which the key may give every order; `None` for all groups and servers.
     pub groups: Option<Vec<String>>,

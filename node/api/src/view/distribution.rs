@@ -1,7 +1,5 @@
 //! How far the distribution of a release to the servers has progressed.
 
-use core::fmt;
-
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
@@ -11,9 +9,10 @@ use baton_rollout::cluster::group::Group;
 use serde::{Deserialize, Serialize};
 
 /// Progress of a release on the servers that need it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schemas", schemars(rename = "Spread"))]
+#[display("{percent} % copied, all of it on {complete} of {servers}")]
 pub struct DistributionProgress {
     /// Servers that need the release, and answer.
     pub servers: usize,
@@ -21,13 +20,6 @@ pub struct DistributionProgress {
     pub complete: usize,
     /// Share of all copies that has arrived, in percent.
     pub percent: usize,
-}
-
-impl fmt::Display for DistributionProgress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { servers, complete, percent } = self;
-        write!(f, "{percent} % copied, all of it on {complete} of {servers}")
-    }
 }
 
 /// Release that servers are fetching.

@@ -20,7 +20,6 @@ pub struct FrontendView {
     /// Balancers that cannot be read, each with the reason and the remedy; known to the leader alone.
     pub unread: BTreeMap<String, String>,
     /// Those of them whose reading is only a few seconds late, as on a busy machine.
-    #[serde(default)]
     pub late: Vec<String>,
     /// Balancers that are off by a person's word.
     pub off: Vec<String>,
@@ -36,7 +35,7 @@ pub struct FrontendView {
     pub lacking_proxies: Vec<String>,
     /// Verdict on that restart.
     pub proxy_restart: Option<ProxyRestart>,
-    /// Servers whose site in nginx is still that of baton 0.5; known to the leader alone, from level 6 on.
+    /// Servers whose site in nginx is still that of baton 0.5; known to the leader alone.
     pub old_sites: Vec<String>,
 }
 

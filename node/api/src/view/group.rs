@@ -44,47 +44,35 @@ pub struct GroupView {
     /// Version of the last completed rollout.
     pub version: Option<String>,
     /// Number of members that run each other version, as during a rollout or after an aborted one.
-    #[serde(default)]
     pub other_versions: BTreeMap<String, usize>,
     /// Commit from which that version was made, if known.
-    #[serde(default)]
     pub origin: Option<Origin>,
     /// Reason why the release of that version could not be deployed anew: its key was revoked.
-    #[serde(default)]
     pub untrusted: Option<String>,
     /// Members that count for the cap.
     pub counted: usize,
     /// Members that count and are proven to serve; known to the leader alone.
-    #[serde(default)]
     pub serving: Option<usize>,
     /// Further members that get users while their proof is renewed, as after a reload of their daemon; known to the leader alone.
-    #[serde(default)]
     pub settling: usize,
     /// Members that count and are not proven to serve, each with the reason; known to the leader alone.
-    #[serde(default)]
     pub unavailable: BTreeMap<String, String>,
     /// Members that fail their probe and stay in the balancers, because no other server has users; known to the leader alone.
-    #[serde(default)]
     pub kept_in: Vec<String>,
     /// State of each member that is not proven to serve; known to the leader alone.
-    #[serde(default)]
     pub states: BTreeMap<String, ServiceState>,
     /// Obstacle of each new member that does not serve; known to the leader alone.
-    #[serde(default)]
     pub obstacles: BTreeMap<String, MemberBlocker>,
     /// Number of all members.
     pub members: usize,
     /// Members that a person has quarantined.
-    #[serde(default)]
     pub quarantined: Vec<String>,
     /// Members that have left the count, because they are silent and get no users.
-    #[serde(default)]
     pub absent: Vec<String>,
     /// Configured cap.
     pub max_unavailable: String,
-    /// Other rules for rollouts; `None` if an older version of baton has answered.
-    #[serde(default)]
-    pub policy: Option<PolicyView>,
+    /// Other rules for rollouts.
+    pub policy: PolicyView,
     /// Members that may be down at once.
     pub limit: Option<u32>,
     /// Reason if no member may be down.
@@ -98,81 +86,56 @@ pub struct GroupView {
     /// Nodes that read a balancer in front of the group.
     pub watchers: Vec<String>,
     /// State of these balancers, and their certificates.
-    #[serde(default)]
     pub front: FrontendView,
     /// Members that have changed settings since their service was started, with the names of these.
-    #[serde(default)]
     pub outdated: Vec<String>,
     /// New servers that get no users, each with what it lacks.
-    #[serde(default)]
     pub held: BTreeMap<String, Inconsistency>,
     /// Settings that the mesh has for the group.
-    #[serde(default)]
     pub settings: SettingsView,
     /// Members whose `node.toml` overrides settings of the group, with the names of these; known to the leader alone.
-    #[serde(default)]
     pub overrides: BTreeMap<String, Vec<String>>,
     /// Members that get no secrets, because no order or token has named the group for them.
-    #[serde(default)]
     pub unadmitted: Vec<String>,
     /// Members whose service a person has stopped, each with the command that starts it; known to the leader alone.
-    #[serde(default)]
     pub switched_off: Vec<String>,
     /// The same sentences, by the names of the members.
-    #[serde(default)]
     pub stopped: BTreeMap<String, String>,
     /// Members on which a worker does not run, each with the reason; known to the leader alone.
-    #[serde(default)]
     pub failed_workers: Vec<String>,
     /// The same reasons, by the names of the members.
-    #[serde(default)]
     pub worker_failures: BTreeMap<String, String>,
     /// Members that fail to fetch the release of the rollout under way, each with the error; known to the leader alone.
-    #[serde(default)]
     pub failed_transfers: Vec<String>,
     /// Problems of scheduled jobs, each with the command that helps.
-    #[serde(default)]
     pub job_problems: Vec<String>,
     /// Trouble that the users have, each with the command that helps.
-    #[serde(default)]
     pub alarms: BTreeMap<AlarmKind, String>,
     /// The same alarms, with their causes and fixes.
-    #[serde(default)]
     pub alarm_details: BTreeMap<AlarmKind, AlarmView>,
     /// Traffic of each version in the last minute; known to the leader alone.
-    #[serde(default)]
     pub traffic: Vec<VersionTraffic>,
     /// Whether the group's release is a file or a directory without a `baton.toml`.
-    #[serde(default)]
     pub is_plain: bool,
     /// Reason why baton would not notice failed requests.
     pub blind_spot: Option<String>,
     /// Servers on which another program has the port of the service, each with the warning; known to the leader alone.
-    #[serde(default)]
     pub foreign_ports: BTreeMap<String, String>,
     /// Reason why the users may not be served; known to the leader alone.
-    #[serde(default)]
     pub trouble: Option<Trouble>,
     /// Servers on which `baton unadopt` was interrupted; known to the leader alone.
-    #[serde(default)]
     pub half_given_back: Vec<String>,
     /// Whether a balancer has an HTTP check of its own; known to the leader alone.
-    #[serde(default)]
     pub has_http_check: bool,
     /// Members that get users with another release than the last rollout has ended on; known to the leader alone.
-    #[serde(default)]
     pub stale: Vec<String>,
     /// Open permits whose holders were removed from the mesh, each with that server.
-    #[serde(default)]
     pub orphaned_permits: BTreeMap<String, String>,
     /// Maintenance and freeze of the whole group, while they last.
-    #[serde(default)]
     pub suspensions: BTreeMap<SuspensionKind, SuspensionView>,
     /// Servers that have not followed the beginning or the end of that maintenance.
-    #[serde(default)]
     pub lags: BTreeMap<MaintenanceLag, Vec<String>>,
     /// Place of the workers with `once`, if the release has any.
-    #[serde(default)]
     pub once: Option<OnceWorkersView>,
 }
 
@@ -197,7 +160,6 @@ pub struct PolicyView {
     /// Time for which blue keeps running after a switch to green, in milliseconds.
     pub keep_ms: u64,
     /// Gates that a release must pass after each stage but the last.
-    #[serde(default)]
     pub gates: Vec<GateName>,
     /// Reaction to a node that fails.
     pub on_failure: OnFailure,
@@ -206,25 +168,15 @@ pub struct PolicyView {
     /// Time zone of these times, and of the schedules of jobs.
     pub time_zone: String,
     /// Whether the group runs the scheduled jobs of its releases.
-    #[serde(default = "default_true")]
     pub jobs: bool,
     /// Whether failed requests stop a rollout and raise an alarm.
-    #[serde(default = "default_true")]
     pub error_guard: bool,
     /// Time for which a rollout is watched after its last server, in milliseconds.
-    #[serde(default)]
     pub watch_ms: u64,
     /// Silence after which a server that gets no users leaves the count, in milliseconds; 0 for never.
-    #[serde(default)]
     pub absent_after_ms: u64,
     /// Regard for the zones of the servers.
-    #[serde(default)]
     pub zones: baton_rollout::cluster::zones::ZonePolicy,
-}
-
-/// Serde default for flags that an older daemon does not send.
-fn default_true() -> bool {
-    true
 }
 
 impl From<&Policy> for PolicyView {
@@ -258,7 +210,7 @@ impl From<&Policy> for PolicyView {
 pub struct AlarmView {
     /// Description.
     pub text: String,
-    /// Cause; missing below level 7.
+    /// Cause.
     pub cause: Option<AlarmCauseView>,
     /// Steps that help, the likeliest first.
     pub fixes: Vec<Fix>,
@@ -298,8 +250,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
     let cluster = local_node.cluster();
     let reports = local_node.coordinator().map(|coordinator| coordinator.reports());
     let view = |(group_name, group): (&GroupName, &Group)| {
-        let (limit, counted_members) =
-            (group.planned_limit(cluster.level()), group.counted_members().count());
+        let (limit, counted_members) = (group.planned_limit(), group.counted_members().count());
         let stable_release = group.stable.and_then(|release| cluster.releases().get(&release));
         let is_plain = stable_release.is_some_and(|release| release.header.is_plain);
         let is_awaiting_files = stable_release.is_none() && group.has_activation();
@@ -421,9 +372,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 .and_then(|health_reports| {
                     health_reports.uncounted_reason(now, cluster, (group_name, group))
                 })
-                .or_else(|| {
-                    traffic::blind_spot(cluster, group, are_requests_counted).map(str::to_owned)
-                })
+                .or_else(|| traffic::blind_spot(group, are_requests_counted).map(str::to_owned))
                 .filter(|_| counted_members > 0 && !is_plain && !is_awaiting_files),
             foreign_ports: foreign_ports.collect_map(),
             trouble: reports.and_then(|health_reports| {
@@ -492,7 +441,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             quarantined: quarantined.map(|node| cluster.node_name(*node)).collect(),
             absent: group.absent_members().map(|node| cluster.node_name(node)).collect(),
             max_unavailable: group.policy.max_unavailable.to_string(),
-            policy: Some(PolicyView::from(&group.policy)),
+            policy: PolicyView::from(&group.policy),
             limit: limit.as_ref().ok().copied(),
             obstacle: limit.err().map(|error| error.to_string()),
             permits: cluster.disrupted(group_name, group).len(),

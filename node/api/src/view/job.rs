@@ -2,7 +2,6 @@
 
 use crate::fix::Fix;
 use crate::shell::suggest;
-use core::fmt;
 
 use baton_base::id::GroupName;
 use baton_base::time::UnixTime;
@@ -79,11 +78,7 @@ pub enum RunState {
     Missed,
 }
 
-impl fmt::Display for RunState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(RunState);
 
 /// A job is reported as a problem if its runs are already settled for more than this far into the
 /// future. A smaller lead counts as clock skew between two leaders.

@@ -4,6 +4,7 @@
 use crate::fix::Fix;
 use crate::shell::suggest;
 use baton_base::id::NodeId;
+use baton_base::level::NEW_FEATURES;
 use baton_base::time::Instant;
 use baton_protocol::node::{LevelOutlook, Node};
 use serde::{Deserialize, Serialize};
@@ -135,7 +136,7 @@ pub fn level(local_node: &Node, now: Instant) -> LevelView {
     LevelView {
         mesh: mesh.0,
         highest: highest.0,
-        waiting: mesh.features_up_to(highest).into_iter().map(str::to_owned).collect(),
+        waiting: NEW_FEATURES.into_iter().filter(|_| mesh < highest).map(str::to_owned).collect(),
         behind: names(behind),
         unknown: names(unknown),
         upgrading: names(

@@ -23,8 +23,7 @@ pub struct MaintenanceView {
     pub node: String,
     /// Command, or another description of the work.
     pub work: String,
-    /// Kind of the work; `None` if an older version of baton has answered.
-    #[serde(default)]
+    /// Kind of the work.
     pub kind: Option<MaintenanceKind>,
     /// Person who ordered the work.
     pub person: String,
@@ -33,12 +32,10 @@ pub struct MaintenanceView {
     /// Command that ends the maintenance.
     pub end: String,
     /// Whether the work is a reboot, after which the server returns by itself.
-    #[serde(default)]
     pub reboots: bool,
     /// Current state.
     pub state: MaintenanceState,
     /// Whether a service still gets new requests after its `drain.timeout`.
-    #[serde(default)]
     pub overdue: bool,
     /// Obstacle that the maintenance waits for, connections that its drain has left open, or the reason of its failure. Only the
     /// leader knows most of these.
@@ -48,7 +45,7 @@ pub struct MaintenanceView {
 impl MaintenanceView {
     /// Returns whether the work replaces baton itself.
     pub fn is_upgrade(&self) -> bool {
-        MaintenanceKind::resolve(self.kind, &self.work) == MaintenanceKind::Upgrade
+        self.kind == Some(MaintenanceKind::Upgrade)
     }
 }
 
@@ -118,11 +115,7 @@ pub enum MaintenanceState {
     Returning,
 }
 
-impl fmt::Display for MaintenanceState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(MaintenanceState);
 
 /// Returns all maintenance, the oldest first.
 pub fn maintenance(local_node: &Node, now: Instant) -> Vec<MaintenanceView> {

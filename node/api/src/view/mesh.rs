@@ -37,7 +37,6 @@ pub struct MeshStatus {
     /// Name of this node in the mesh; `None` until it is a member.
     pub node: Option<String>,
     /// Whether this node has left the mesh. It may not hear of its removal afterwards.
-    #[serde(default)]
     pub has_left: bool,
     /// Number of members.
     pub members: usize,
@@ -50,66 +49,48 @@ pub struct MeshStatus {
     /// Number of voters that can be lost without losing the quorum, with the links that exist.
     pub voters_to_spare: usize,
     /// Pairs of running members that lastingly have no connection to each other.
-    #[serde(default)]
     pub missing_links: Vec<[String; 2]>,
     /// Nodes that report under two incarnations, as from a cloned or a restored disk. They get no permit. Only
     /// the leader knows them.
-    #[serde(default)]
     pub there_twice: Option<Vec<String>>,
     /// Addresses of nodes that this node fails to reach.
-    #[serde(default)]
     pub unreachable: Vec<UnreachableView>,
     /// Reason why the mesh did not admit this node when it last asked.
-    #[serde(default)]
     pub refused: Option<String>,
     /// Reasons why this node may not take part in some groups of its configuration.
-    #[serde(default)]
     pub refused_groups: Vec<String>,
     /// Removed groups, each with the servers that have not stopped its service yet.
-    #[serde(default)]
     pub uncleared: BTreeMap<String, BTreeSet<String>>,
     /// Index of the last log entry that this node has applied.
     pub applied: u64,
     /// Log index above which a takeover of the mesh by one server begins.
-    #[serde(default)]
     pub log_floor: u64,
     /// Level of the mesh; `None` if the daemon is older than levels.
-    #[serde(default)]
     pub level: Option<LevelView>,
     /// Servers in maintenance, or waiting for it.
-    #[serde(default)]
     pub maintenance: Vec<MaintenanceView>,
     /// Sources that this node follows.
-    #[serde(default)]
     pub followers: Vec<FollowerState>,
     /// Members that do not answer the leader; `None` if no leader has told.
     pub silent: Option<Vec<String>>,
     /// Releases that servers are fetching.
-    #[serde(default)]
     pub spreading: Vec<ReleaseDistribution>,
     /// Destinations to which this node fails to send notifications, each with the error.
-    #[serde(default)]
     pub undelivered: Vec<String>,
     /// Words on what is full, while this node cannot write its state.
-    #[serde(default)]
     pub full_disk: Option<String>,
     /// Servers that cannot write their state, each with the cause.
     #[serde(default)]
     pub write_faults: BTreeMap<String, WriteFault>,
     /// Last regular visit of each group's site.
-    #[serde(default)]
     pub sites: BTreeMap<String, SiteRecord>,
     /// Followers that are gone with their servers.
-    #[serde(default)]
     pub lost_followers: Vec<LostFollower>,
     /// Last known setup of each server that has one of its own.
-    #[serde(default)]
     pub local_setups: BTreeMap<String, LocalSetup>,
     /// Problems of the whole mesh, the most urgent first.
-    #[serde(default)]
     pub problems: Vec<Problem>,
     /// Problems, activities and advice, in this order. All is well if there is no problem.
-    #[serde(default)]
     pub notices: Vec<StatusMessage>,
     /// The groups.
     pub groups: Vec<GroupView>,
@@ -145,14 +126,12 @@ pub struct UnreachableView {
     /// `failure`, in words.
     pub reason: String,
     /// How the last attempt has failed.
-    #[serde(default)]
     pub failure: Option<ConnectionFailure>,
 }
 
 impl UnreachableView {
     /// Describes the attempt with its possible causes.
     pub fn explain(&self, target: TargetState) -> String {
-        // An older daemon reports only the words.
         let Some(failure) = self.failure else { return self.to_string() };
         let evidence = ConnectionEvidence::new(&self.address, failure);
         format!("{self}: {}", diagnose(&ConnectionEvidence { target, ..evidence }))
@@ -190,13 +169,10 @@ pub struct NodeView {
     /// Whether this node is connected to it, or is it.
     pub connected: bool,
     /// Groups whose services the node runs.
-    #[serde(default)]
     pub groups: Vec<String>,
     /// Groups in which a person has quarantined the node.
-    #[serde(default)]
     pub quarantined_in: Vec<String>,
     /// Maintenance of the node, with the command that ends it.
-    #[serde(default)]
     pub maintenance: Option<String>,
 }
 

@@ -50,8 +50,7 @@ impl MeshStatus {
         self.notices.iter().filter(move |it| it.level == level).map(|it| it.text.as_str())
     }
 
-    /// Renders the problem messages again, with commands for the admin's shell. An older daemon
-    /// sends no `problems`, so its messages are left as they are.
+    /// Renders the problem messages again, with commands for the admin's shell.
     pub fn render_problems(&mut self, shell: &ShellContext) {
         if !self.problems.is_empty() {
             self.notices.retain(|notice| notice.level != MessageLevel::Problem);

@@ -1,6 +1,5 @@
 //! One consistent snapshot of everything that the web page and `baton top` show.
 
-use core::fmt;
 use std::cmp::Reverse;
 
 use baton_base::id::{GroupName, NodeId};
@@ -87,11 +86,7 @@ pub enum ServiceState {
     Unknown,
 }
 
-impl fmt::Display for ServiceState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(ServiceState);
 
 impl GroupView {
     /// Returns whether a rollout that changed only settings was aborted, and the change has been

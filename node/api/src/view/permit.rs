@@ -37,7 +37,6 @@ pub enum PurposeView {
         /// Reason for which the permit was granted.
         kind: PermitKind,
         /// Whether the holder only switches files.
-        #[serde(default)]
         is_switch: bool,
     },
     /// Maintenance of the whole server.

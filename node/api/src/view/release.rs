@@ -32,15 +32,12 @@ pub struct ReleaseView {
     /// Whether the release is staged on this node.
     pub staged_here: bool,
     /// Nodes on which the release is staged; known to the leader alone.
-    #[serde(default)]
     pub held_by: Option<Vec<String>>,
     /// Whether the log has the release.
     pub registered: bool,
     /// Commit from which the release was made, if known.
-    #[serde(default)]
     pub origin: Option<Origin>,
     /// Exact version of each tool of `[runtime]` with which it was built.
-    #[serde(default)]
     pub runtimes: BTreeMap<String, String>,
 }
 
@@ -68,10 +65,8 @@ pub struct ReleaseTransferView {
     /// Bytes sent to other nodes.
     pub bytes_sent: u64,
     /// Bytes of `bytes_received` and `bytes_duplicate` that compression and patches have kept off the wire.
-    #[serde(default)]
     pub bytes_saved_receiving: u64,
     /// Bytes of `bytes_sent` that compression and patches have kept off the wire.
-    #[serde(default)]
     pub bytes_saved_sending: u64,
     /// Whether the release is complete, verified and synced.
     pub staged: bool,
@@ -126,7 +121,6 @@ pub struct SeedProgress {
     /// Path of the directory.
     pub source: String,
     /// Earlier name of `source`.
-    #[serde(default)]
     pub directory: String,
     /// Files that are done.
     pub files_done: u64,
@@ -246,7 +240,7 @@ fn wire_bytes(local_node: &Node, release: ReleaseId) -> Option<u64> {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum FetchState {
-    /// The server does not answer, or has an older baton.
+    /// The server does not answer.
     #[default]
     Silent,
     /// The server has not begun.

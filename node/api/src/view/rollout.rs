@@ -4,8 +4,6 @@
 //! after a stage. A server can run two instances of a service, each in its own slot; the spare is
 //! the one that is not in service.
 
-use core::fmt;
-
 use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
@@ -38,64 +36,48 @@ pub struct RolloutView {
     /// Version to install.
     pub version: String,
     /// Bytes that the release took between the servers. Absent if this node has neither seeded nor fetched it for this rollout.
-    #[serde(default)]
     pub transfer: Option<RolloutTransfer>,
     /// Version to roll back to.
     pub previous: Option<String>,
     /// Whether services are restarted on the version that they already run.
-    #[serde(default)]
     pub restart: bool,
     /// Whether the leader has begun the rollout for servers that had missed one. Any deployment or rollback replaces it.
-    #[serde(default)]
     pub catches_up: bool,
     /// Names of the settings that change with the rollout.
-    #[serde(default)]
     pub settings: Option<String>,
     /// Current phase.
     pub phase: RolloutState,
     /// Reason of the phase, if it has one.
     pub reason: Option<String>,
-    /// Commands that the reason of a pause or a block suggests. Empty below level 7.
-    #[serde(default)]
+    /// Commands that the reason of a pause or a block suggests.
     pub fixes: Vec<crate::fix::Fix>,
-    /// Id of the key that has started the deployment, from level 6 on.
-    #[serde(default)]
+    /// Id of the key that has started the deployment.
     pub owner: Option<String>,
     /// Whether the rollout was rolling back when it paused.
     pub back: bool,
     /// Whether a person paused the rollout, and not a failure.
-    #[serde(default)]
     pub paused_by_person: bool,
     /// Whether the rollout is paused only until a person approves its next step.
-    #[serde(default)]
     pub awaits_approval: bool,
     /// Whether the rollout waits for the end of a failure that most servers share.
-    #[serde(default)]
     pub awaits_dependency: bool,
     /// Whether the rollout has failed, so that the next deployment replaces it.
-    #[serde(default)]
     pub awaits_correction: bool,
     /// Version of the correction that has replaced the rollout.
     pub replaced_by: Option<String>,
     /// Whether the rollout is under way to a release that has served before.
-    #[serde(default)]
     pub goes_back: bool,
     /// Whether the rollout is under way, and was ordered as a rollback. With `back`, that rollback has failed.
-    #[serde(default)]
     pub ordered_back: bool,
     /// Silent servers without which the rollout has ended. They follow when they answer again.
-    #[serde(default)]
     pub left_behind: Vec<String>,
     /// Balancers that cannot be read, and without which this rollback goes on; known to the leader alone.
-    #[serde(default)]
     pub passed_over: Vec<String>,
     /// Judgment of the error guard, as of the last decision.
     pub error_guard: Option<ErrorGuardView>,
     /// Reason why the error guard waits for more requests; known to the leader alone.
-    #[serde(default)]
     pub suspicion: Option<String>,
     /// Server that is on its way to the previous release, to be compared with the others.
-    #[serde(default)]
     pub control: Option<String>,
     /// Traffic of each version; known to the leader alone.
     pub traffic: Option<RolloutTraffic>,
@@ -118,23 +100,18 @@ pub struct RolloutView {
     /// Members that have reached the rollout's target.
     pub arrived: usize,
     /// Number of members whose green instance is ready, while a blue-green rollout prepares.
-    #[serde(default)]
     pub prepared: usize,
     /// Members that may be down at once.
     pub limit: Option<u32>,
     /// Number of open permits of the rollout.
     pub permits: usize,
     /// Tasks of the release, in order.
-    #[serde(default)]
     pub tasks: Vec<TaskView>,
     /// Gates of the current stage, as each server has measured them; known to the leader alone.
-    #[serde(default)]
     pub gates: Vec<GateView>,
     /// Size of each stage; empty if there is only one.
-    #[serde(default)]
     pub stage_plan: Vec<PlannedStage>,
     /// Members that hold a permit of the rollout.
-    #[serde(default)]
     pub holders: Vec<String>,
     /// Progress of the release, until all members have it; known to the leader alone.
     pub spread: Option<DistributionProgress>,
@@ -143,20 +120,16 @@ pub struct RolloutView {
     /// Estimate of the time until the end, without that of gates, tasks and people; known to the leader alone.
     pub seconds_left: Option<u64>,
     /// Person who asked for the rollout.
-    #[serde(default)]
     pub person: String,
     /// Start, in seconds since 1970.
-    #[serde(default)]
     pub created_at: u64,
     /// End, in seconds since 1970.
     pub ended_at: Option<u64>,
     /// Version to which a rollback would go now.
     pub returns_to: Option<String>,
     /// Orders that a person can give now.
-    #[serde(default)]
     pub actions: Vec<RolloutAction>,
     /// Front page through each balancer. Only a command that has waited for the end fills this in.
-    #[serde(default)]
     pub sites: Vec<SiteView>,
     /// State of each member.
     pub nodes: Vec<RolloutNode>,
@@ -204,11 +177,7 @@ pub enum GateState {
     Inconclusive,
 }
 
-impl fmt::Display for GateState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(GateState);
 
 /// Task of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -244,11 +213,7 @@ pub enum RolloutTaskState {
     Interrupted,
 }
 
-impl fmt::Display for RolloutTaskState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(RolloutTaskState);
 
 /// Phase of a rollout, as the API names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,11 +252,7 @@ impl RolloutState {
     }
 }
 
-impl fmt::Display for RolloutState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(RolloutState);
 
 /// Member in a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -308,38 +269,28 @@ pub struct RolloutNode {
     /// Whether the node has staged the rollout's release; known to the leader alone.
     pub staged: Option<bool>,
     /// Share of the release that the node has fetched so far, in thousandths; known to the leader alone.
-    #[serde(default)]
     pub fetched: Option<u16>,
     /// Id of the open permit.
     pub permit: Option<String>,
     /// Reported reason of a failure.
     pub failure: Option<String>,
     /// Number of connections that were still open when the node's drain ended; known to the leader alone.
-    #[serde(default)]
     pub left_open: Option<u32>,
     /// Warning that another program has the port of the service; known to the leader alone.
-    #[serde(default)]
     pub foreign_port: Option<String>,
     /// Notes on users' files that the node has moved or kept in this rollout; known to the leader alone.
-    #[serde(default)]
     pub notes: Vec<String>,
     /// Findings of the node's visit that have not stopped the rollout; known to the leader alone.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// Reason why the node's new instance does not serve at the moment; known to the leader alone.
-    #[serde(default)]
     pub cause: Option<String>,
-    /// Failure of the group's first release on the node, from level 7 on; known to the leader alone.
-    #[serde(default)]
+    /// Failure of the group's first release on the node; known to the leader alone.
     pub start_failure: Option<StartFailureView>,
     /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
-    #[serde(default)]
     pub ready_in: Option<Slot>,
     /// Whether the node has proved a green instance ready.
-    #[serde(default)]
     pub prepared: bool,
     /// Instances of a node with two slots, the one in service first; known to the leader alone.
-    #[serde(default)]
     pub instances: Vec<InstanceView>,
 }
 

@@ -24,16 +24,12 @@ pub struct SiteView {
     /// Sentences about the first few that are missing.
     pub missing: Vec<String>,
     /// Sentence about the first style or script that does not exist or fails.
-    #[serde(default)]
     pub broken_file: Option<String>,
     /// Whether users come through an outer balancer, and so by another port.
-    #[serde(default)]
     pub is_inner: bool,
     /// Whether `baton.toml` names the status as intended.
-    #[serde(default)]
     pub is_intended: bool,
     /// Address of a file that only the group's balancers serve, for the next minute. Its content is its name.
-    #[serde(default)]
     pub marker: Option<String>,
 }
 
@@ -48,7 +44,6 @@ pub struct SiteRecord {
     /// Status with which that version usually answers.
     pub usual_status: Option<u16>,
     /// Version with which a visit has last found nothing wrong.
-    #[serde(default)]
     pub last_good_version: Option<String>,
     /// Whether the release has turned the visit off.
     pub is_off: bool,

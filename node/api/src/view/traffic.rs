@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, ReleaseId};
-use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::balancer::Weighting;
@@ -85,13 +84,10 @@ pub struct ErrorGuardView {
     /// Result in one line.
     pub text: String,
     /// Whether hardly any request of the release has failed or gone unanswered. One that has passed may only be no worse than the last.
-    #[serde(default)]
     pub is_clean: bool,
     /// Most important of the usual routes that the release had not served when its rollout ended.
-    #[serde(default)]
     pub unserved_routes: Vec<String>,
     /// Lines on what the requests have not shown.
-    #[serde(default)]
     pub remarks: Vec<String>,
 }
 
@@ -141,9 +137,6 @@ fn traffic_by_version(
     (name, group): NamedGroup<'_>,
     counts: &BTreeMap<ReleaseId, Vec<RequestCount>>,
 ) -> Vec<VersionTraffic> {
-    if cluster.level() < Level::FOURTH {
-        return Vec::new();
-    }
     let mut weights: BTreeMap<_, u64> = BTreeMap::new();
     let servers = group
         .watchers
@@ -209,14 +202,9 @@ fn traffic_by_version(
 ///
 /// Scripts compare these strings in the JSON output, so they must not change. They are reworded
 /// only for display.
-pub(super) fn blind_spot(
-    cluster: &ClusterState,
-    group: &Group,
-    are_requests_counted: bool,
-) -> Option<&'static str> {
+pub(super) fn blind_spot(group: &Group, are_requests_counted: bool) -> Option<&'static str> {
     let reasons = [
         (group.watchers.is_empty(), "no node reads its balancer"),
-        (cluster.level() < Level::FOURTH, "the mesh is below level 4"),
         (group.policy.error_guard_off, "its error guard is off"),
         (!are_requests_counted, "its balancer counts no HTTP answers"),
     ];
@@ -301,7 +289,7 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         _ => not_judged(&format!(
             "in {}, {}",
             rollout.group,
-            with_current_names(blind_spot(cluster, group, record.is_none())?)
+            with_current_names(blind_spot(group, record.is_none())?)
         )),
     };
     let is_clean = record.is_some_and(|record| {

@@ -4,7 +4,6 @@
 //! Nothing is renewed here: certbot's own timer decides when to renew (see [`super::certbot`]).
 //! [`super::manager`] obtains missing certificates, and steps in if a renewal is overdue.
 
-use std::fmt;
 use std::path::Path;
 
 use baton_base::time::UnixTime;
@@ -79,14 +78,9 @@ impl SiteCertificate {
 
 /// Certificate that an admin has supplied, with its chain and its key, as one PEM text that nginx
 /// can read.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("Bundle(..)")]
 pub struct CertificateBundle(String);
-
-impl fmt::Debug for CertificateBundle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Bundle(..)")
-    }
-}
 
 impl CertificateBundle {
     /// Extracts the certificates and the key from `text`. They may come in any order, with other

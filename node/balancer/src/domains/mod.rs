@@ -19,7 +19,6 @@ use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
 use baton_base::id::{GroupName, NodeId};
-use baton_host::site::SiteEdition;
 use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
 use baton_rollout::external_balancer::{ExternalBalancer, IpNetwork};
@@ -30,6 +29,14 @@ use certificate::SiteCertificate;
 
 /// Directory with the grants, and with the certificates that admins have supplied.
 const DIRECTORY: &str = "/etc/baton/domains";
+
+/// Only the previous release reads this. Without it, that release would write an older site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CurrentEdition {
+    #[default]
+    Second,
+}
 
 /// Root's permission for the node to serve a group's domains and request certificates for them, or
 /// to serve an external balancer.
@@ -47,9 +54,8 @@ pub struct SiteGrant {
     /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
-    /// Edition of the site template that root has reviewed.
-    #[serde(default)]
-    pub edition: SiteEdition,
+    #[serde(skip_deserializing)]
+    pub edition: CurrentEdition,
 }
 
 impl SiteGrant {
@@ -158,9 +164,8 @@ pub struct ManagedSite {
     /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
-    /// Edition of the site template.
-    #[serde(default)]
-    pub edition: SiteEdition,
+    #[serde(skip_deserializing)]
+    pub edition: CurrentEdition,
 }
 
 impl ManagedSite {
@@ -213,7 +218,6 @@ impl ManagedSite {
             external_balancer: grant.external_balancer.clone(),
             cdn: grant.cdn.clone(),
             is_default_server: grant.is_default_server,
-            edition: grant.edition,
             ..self
         }
     }

@@ -17,10 +17,6 @@ pub const UNWATCHED_LINES: [&str; 2] =
 /// also the timeout for two round trips.
 pub const AGENT_INTERVAL: [&str; 2] = ["agent-inter", "500ms"];
 
-/// Interval in backends written before version 0.4.0. baton keeps it, because their servers may be
-/// far from the balancer.
-const LEGACY_AGENT_INTERVAL: [&str; 2] = ["agent-inter", "1s"];
-
 /// Options of baton's `default-server`. An admin's options follow them, and so take precedence.
 const SERVER_DEFAULTS: [[&str; 2]; 6] = [
     ["weight", "100"],
@@ -102,12 +98,7 @@ impl<'a> BackendAdditions<'a> {
     pub fn default_servers(&self, is_http2: bool) -> impl Iterator<Item = String> {
         let (code, comment) = split_comment(self.default_servers.first().unwrap_or(&""));
         let mut admin_options = Vec::from_iter(code.split_whitespace().skip(1));
-        let has_option = |pair: [&str; 2]| admin_options.windows(2).any(|it| it == pair);
-        let is_legacy = has_option(LEGACY_AGENT_INTERVAL) && !has_option(AGENT_INTERVAL);
-        let defaults = SERVER_DEFAULTS.map(|option| {
-            if is_legacy && option == AGENT_INTERVAL { LEGACY_AGENT_INTERVAL } else { option }
-        });
-        for pair in defaults {
+        for pair in SERVER_DEFAULTS {
             if let Some(at) = admin_options.windows(2).position(|it| it == pair) {
                 admin_options.drain(at..at + 2);
             }
@@ -120,7 +111,7 @@ impl<'a> BackendAdditions<'a> {
             admin_options.extend(["proto", "h2"]);
         }
         let line = append_words(
-            format!("    default-server {}", defaults.concat().join(" ")),
+            format!("    default-server {}", SERVER_DEFAULTS.concat().join(" ")),
             &admin_options,
             comment,
         );

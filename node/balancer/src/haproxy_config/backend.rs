@@ -126,15 +126,6 @@ mod tests {
     }
 
     #[test]
-    fn legacy_agent_interval_is_kept() {
-        let view = view(Some(8080), Some(7401));
-        let new = rewritten("", &view);
-        let earlier = new.replace("agent-inter 500ms", "agent-inter 1s");
-        assert_ne!(earlier, new);
-        assert_eq!(rewritten(&earlier, &view), earlier);
-    }
-
-    #[test]
     fn obsolete_generated_lines_are_removed() {
         let watched = view(Some(8080), None);
         let mut unread = BalancerView { watched: false, ..watched.clone() };

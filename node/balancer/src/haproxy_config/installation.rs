@@ -46,7 +46,11 @@ impl HaProxyInstallation {
         // The command runs as root, and any user can start a process of this name.
         let euid = rustix::process::geteuid().as_raw();
         let is_trusted = |id: &u32| {
-            baton_host::processes::status(*id, "Uid").iter().all(|it| [0, euid].contains(it))
+            baton_host::processes::status(*id).is_ok_and(|status| {
+                [status.ruid, status.euid, status.suid, status.fuid]
+                    .iter()
+                    .all(|it| [0, euid].contains(it))
+            })
         };
         let running = haproxy_processes::pids()
             .into_iter()

@@ -40,7 +40,6 @@ pub struct ManagedUpstream {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<baton_base::id::LogIndex>,
     /// nginx site that baton writes for the group, if an admin has given the group domains.
-    #[serde(default)]
     pub site: Option<ManagedSite>,
     /// Configuration file that has the backend.
     pub file: PathBuf,

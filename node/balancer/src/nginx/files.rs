@@ -19,7 +19,6 @@ use super::{external_balancer, site};
 use crate::domains::ManagedSite;
 use baton_host::nginx::custom_directives::CustomDirectives;
 pub(super) use baton_host::nginx::{MANAGED_HEADER, is_managed};
-use baton_host::site::SiteEdition;
 
 /// Fields of baton's access log. `@` stands for the prefix of the group's variables. The path has
 /// no query, and a request that the client aborted has the status 499.
@@ -219,11 +218,9 @@ impl GroupFiles<'_> {
         files.extend(
             self.render_proxy().map(|text| (paths.proxy, text + &self.location_log_lines())),
         );
-        files.extend(
-            self.site.into_iter().flat_map(|site| {
-                site::render_files(self.group, site, template.as_ref(), self.health)
-            }),
-        );
+        for (site, template) in self.site.iter().zip(&template) {
+            files.extend(site::render_files(self.group, site, template, self.health));
+        }
         files
     }
 
@@ -237,9 +234,9 @@ impl GroupFiles<'_> {
         without_logs.filter(|_| http_file_changes).chain(self.render_all()).collect()
     }
 
-    /// Returns the site's template; `None` unless the site has the current edition.
+    /// Returns the site's template; `None` if the admin has written the site.
     fn template(&self) -> Option<SiteTemplate<'_>> {
-        let site = self.site.filter(|site| site.edition == SiteEdition::Second)?;
+        let site = self.site?;
         Some(
             SiteTemplate::new(self.group, self.upstream, site, self.snippets, self.file_sources)
                 .with_maintenance(self.in_maintenance),

@@ -39,7 +39,6 @@ use crate::haproxy_config::resolver;
 use baton_files::file;
 use baton_host::config::BalancerKind;
 use baton_host::nginx::custom_directives::CustomDirectives;
-use baton_host::site::SiteEdition;
 
 pub(super) struct NginxGroup {
     pub(super) name: GroupName,
@@ -144,10 +143,10 @@ impl NginxGroup {
             if self.uses_site_template() { self.states.file_sources() } else { FileSources::new() };
     }
 
-    /// Returns whether baton generates a site of the current edition for the group.
+    /// Returns whether baton generates a site for the group.
     fn uses_site_template(&self) -> bool {
         let site = self.managed.as_ref().ok().and_then(|managed| managed.site.as_ref());
-        site.is_some_and(|site| site.edition == SiteEdition::Second && site.serves_requests())
+        site.is_some_and(|site| site.serves_requests())
     }
 
     /// Returns the directory with the admin's config snippets for the generated site.

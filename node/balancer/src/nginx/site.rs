@@ -22,31 +22,23 @@ use crate::domains::challenge::{CHALLENGE_PATH, WEBROOT};
 use crate::domains::{CertificateFiles, ManagedSite, SiteGrant, own_lines};
 use baton_host::nginx::SITE_PREFIX;
 use baton_host::nginx::custom_directives::CustomDirectives;
-use baton_host::site::SiteEdition;
 
 /// Returns the files of a site, in a write order that keeps the configuration valid after each
-/// step. `template` is `None` for a site of the first edition (as baton 0.5 wrote it).
+/// step.
 pub(super) fn render_files(
     group: &GroupName,
     site: &ManagedSite,
-    template: Option<&SiteTemplate<'_>>,
+    template: &SiteTemplate<'_>,
     health: HealthSource,
 ) -> Vec<(PathBuf, String)> {
-    let GroupPaths { location, challenge, .. } = GroupPaths::for_group(group);
-    let (snippets, mut text) = (own_lines(group), MANAGED_HEADER.to_owned());
+    let GroupPaths { challenge, .. } = GroupPaths::for_group(group);
+    let mut text = MANAGED_HEADER.to_owned();
     let listen = |port: &str| match site.has_ipv6 {
         true => format!("listen {port};\n    listen [::]:{port};"),
         false => format!("listen {port};"),
     };
-    let server_lines = template.map(SiteTemplate::server_lines).unwrap_or_else(|| {
-        format!(
-            "include {0}/*.conf;\n    location / {{\n        include {1};\n        include {0}/*.location;\n    }}",
-            snippets.display(),
-            location.display()
-        )
-    });
-    let header_limits =
-        template.map(|_| SiteTemplate::default_header_limits() + "\n    ").unwrap_or_default();
+    let server_lines = template.server_lines();
+    let header_limits = SiteTemplate::default_header_limits() + "\n    ";
     if let Some(external) = &site.external_balancer {
         let (listen, lines) = (
             listen(&format!("{} default_server", external.port)),
@@ -75,7 +67,7 @@ pub(super) fn render_files(
         )
     };
     let mut certificates = site.domains.iter().filter_map(|(_, certificate)| certificate.as_ref());
-    if let Some(certificate) = certificates.next().filter(|_| template.is_some()) {
+    if let Some(certificate) = certificates.next() {
         // Omit `default_server`, so that an admin's site can have that role, even one added later.
         // A client without SNI still reaches the right site by its `Host` header.
         let _ = writeln!(
@@ -151,12 +143,9 @@ pub fn preview(group: &GroupName, grant: &SiteGrant) -> String {
         CustomDirectives::read(&own_lines(group)),
         FileSources::new(),
     );
-    let template = (grant.edition == SiteEdition::Second)
-        .then(|| SiteTemplate::new(group, &upstream, &site, &snippets, &sources));
-    let text = render_files(group, &site, template.as_ref(), HealthSource::default())
-        .pop()
-        .unwrap_or_default()
-        .1;
+    let template = SiteTemplate::new(group, &upstream, &site, &snippets, &sources);
+    let text =
+        render_files(group, &site, &template, HealthSource::default()).pop().unwrap_or_default().1;
     text.split("\nupstream ")
         .next()
         .unwrap_or_default()

@@ -268,7 +268,7 @@ pub(crate) async fn earlier_build(
     }
 }
 
-/// Warns of the unsafe uv recipe that `baton new` proposed in version 0.5.0.
+/// Warns of a recipe that drops the indexes and hashes of uv's lock file.
 fn warn_about_uv_export(context: &ClientContext, recipe: &BuildRecipe) {
     let BuildRecipe::Command { command, install, .. } = recipe else { return };
     let commands = install.iter().map(|install| &install.command).chain([command]);

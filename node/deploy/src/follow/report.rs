@@ -1,6 +1,5 @@
 //! Reports to GitHub which commit was deployed, and with which result.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,11 +35,7 @@ pub enum GithubStatus {
     Error,
 }
 
-impl fmt::Display for GithubStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(GithubStatus);
 
 /// Reports beyond this number are dropped.
 const QUEUE_CAPACITY: usize = 256;

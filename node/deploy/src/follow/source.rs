@@ -1,6 +1,5 @@
 //! What a follower polls: a branch, or the releases on GitHub.
 
-use std::fmt;
 use std::time::Duration;
 
 use baton_release::origin::Origin;
@@ -16,11 +15,13 @@ use baton_source::github::GithubClient;
 /// address.
 const ANONYMOUS_POLL_INTERVAL: Duration = Duration::from_secs(180);
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Display)]
 pub enum FollowedSource {
     /// Pushes to a branch.
+    #[display("{_0}")]
     Branch(Repository),
     /// Published releases on GitHub.
+    #[display("releases of {}", repository.address())]
     Releases {
         repository: Repository,
         github: GithubClient,
@@ -116,14 +117,5 @@ impl FollowedSource {
         let origin = github.commit_of(&tag, self.repository().address())?;
         let version = version_of(Some(&tag), &origin)?;
         Ok(LatestTarget::Ready(FollowTarget::Release { tag, version, commit: origin.commit }))
-    }
-}
-
-impl fmt::Display for FollowedSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Branch(repository) => write!(f, "{repository}"),
-            Self::Releases { repository, .. } => write!(f, "releases of {}", repository.address()),
-        }
     }
 }

@@ -194,7 +194,7 @@ fn unit_text(settings: &FollowSettings) -> String {
     args.extend(releases.then(|| "--releases".to_owned()));
     args.extend(asset.as_ref().map(|name| format!("--asset={name}")));
     args.extend(webhook.map(|address| format!("--webhook={address}")));
-    args.extend(token_file.as_ref().map(|path| format!("--token-file={}", path.display())));
+    args.extend(token_file.as_ref().map(|path| format!("--github-token-file={}", path.display())));
     let args: Vec<_> = args.iter().map(|word| quote_argument(word)).collect();
     format!(
         "# Written by `baton follow`. To remove it: baton follow remove -g {group}\n\

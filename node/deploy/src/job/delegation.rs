@@ -23,16 +23,16 @@ use baton_release::header::ReadHeader as _;
 use baton_rollout::cluster::build_request::SignedBuildRequest;
 use baton_source::ReleaseSource;
 use baton_source::definition::spec_of;
-use baton_upload::{Upload, UploadObserver, UploadTransport, legacy};
+use baton_upload::{Upload, UploadObserver, UploadTransport};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::{JobOutputPrinter, find_builder};
+use super::JobOutputPrinter;
 use crate::commands::SelectedRelease;
 use crate::remote::warn_disk_full;
 use crate::{DeployOptions, roll_out};
 
-/// Shortest time between two polls of a running job. A server of 0.6.0 responds without waiting.
+/// Shortest time between two polls of a running job.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a failed call is retried, for example while a daemon restarts.
@@ -103,15 +103,6 @@ impl UploadTransport for BuilderClient<'_> {
     }
 }
 
-impl legacy::BuilderCalls for BuilderClient<'_> {
-    async fn call<T: DeserializeOwned + Send>(
-        &self,
-        request: &BuildJobRequest,
-    ) -> Result<T, CommandError> {
-        Self::call(self, request).await
-    }
-}
-
 impl BuilderClient<'_> {
     /// Returns a function that signs and encodes a call to the builder.
     fn call_signer(&self) -> impl Fn(&BuildJobRequest) -> Vec<u8> + Send + Sync + use<> {
@@ -169,14 +160,11 @@ impl BuilderClient<'_> {
         let observer = UploadObserver { console: &*context.console, approve: &|_| Ok(()) };
         let stats = loop {
             match (upload.send(self, &observer).await, context.client.remote()) {
-                (Err(UploadError::Unsupported(_)), _) => {
-                    break legacy::send_sources(&upload, self).await?;
-                }
                 (Err(UploadError::DiskFull(error)), Some(server))
                     if server.skip_current_server().await =>
                 {
                     warn_disk_full(context, &error);
-                    self.builder = find_builder(context, group).await?;
+                    self.builder = context.client.builder(group).await?;
                 }
                 (result, _) => break result?.stats,
             }

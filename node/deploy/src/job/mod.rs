@@ -20,7 +20,7 @@ use baton_api::build_job::{
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::request::Accepted;
-use baton_base::id::{ChunkHash, GroupName, Version};
+use baton_base::id::{ChunkHash, Version};
 use baton_host::build_job::{self, BuildJob, BuildJobSpec, BuildTask, POLL_INTERVAL};
 use baton_mesh::trust::credential::Signer;
 use baton_release::origin::Origin;
@@ -35,10 +35,6 @@ pub use worker::work;
 /// submit a job.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Response of servers up to version 0.5.0 to a call that they do not support.
-const UNKNOWN_CALL: &str =
-    "a key from outside the mesh can only deploy; run other commands on a server";
-
 /// Input of a job that signs with the key of this server.
 #[derive(Serialize, Deserialize)]
 struct JobDeployment {
@@ -51,17 +47,6 @@ struct JobDeployment {
     version: Option<Version>,
 }
 
-/// Returns the server that builds for a group.
-pub(crate) async fn find_builder(
-    context: &ClientContext,
-    group: &GroupName,
-) -> Result<BuilderView, CommandError> {
-    context.client.builder(group).await.map_err(|error| match error.message.as_str() {
-        UNKNOWN_CALL => CommandError::refused("the server has an older baton, which does not build for a key. Upgrade the mesh, or build the files here and deploy their directory"),
-        _ => error,
-    })
-}
-
 /// Deploys sources with the key of this server. A job that this process owns ends with it, unless
 /// it [detaches](detach) first.
 pub(crate) async fn deploy_with_local_key(
@@ -70,7 +55,7 @@ pub(crate) async fn deploy_with_local_key(
     source: ReleaseSource,
     upload: Option<ChunkHash>,
 ) -> Result<Accepted, CommandError> {
-    let builder = find_builder(context, &deploy_options.group).await?;
+    let builder = context.client.builder(&deploy_options.group).await?;
     let sources_hash = upload.map_or_else(
         || context.run_step("reading the sources", || build::hash_sources(&source)),
         Ok,
@@ -121,7 +106,7 @@ pub(crate) async fn deploy_from_outside(
     deploy_options: &DeployOptions,
     mut source: ReleaseSource,
 ) -> Result<Accepted, CommandError> {
-    let builder = find_builder(context, &deploy_options.group).await?;
+    let builder = context.client.builder(&deploy_options.group).await?;
     source.origin =
         source.origin.take().or_else(|| deploy_options.version.as_ref().and_then(|_| ci::origin()));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::error)?;

@@ -1,31 +1,23 @@
 //! Configuration errors. Each message is one line that says where the mistake is and how to fix it.
 
-use core::fmt;
 use std::path::PathBuf;
 
 use baton_spec::toml_reader::UnknownKey;
 
 /// Where a setting comes from. A later variant overrides an earlier one.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum SettingSource {
+    #[display("default")]
     Default,
     /// The config file, with a 1-based line number.
+    #[display("{}:{_1}", _0.display())]
     File(PathBuf, usize),
     /// The environment variable of this name.
+    #[display("{}", _0)]
     Env(String),
     /// The command line's flag of this name.
+    #[display("--{_0}")]
     Flag(String),
-}
-
-impl fmt::Display for SettingSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File(path, line) => write!(f, "{}:{line}", path.display()),
-            Self::Env(name) => f.write_str(name),
-            Self::Flag(name) => write!(f, "--{name}"),
-        }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,6 @@
 //! of a service's lifecycle.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
@@ -18,24 +17,17 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 const DEFAULT_ACTIVATION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The point at which a hook runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Hook {
     /// The service is about to stop receiving requests.
+    #[display("before_drain")]
     BeforeDrain,
     /// baton is about to start a release.
+    #[display("before_start")]
     BeforeStart,
     /// The service is ready, and about to receive requests.
+    #[display("after_ready")]
     AfterReady,
-}
-
-impl fmt::Display for Hook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::BeforeDrain => "before_drain",
-            Self::BeforeStart => "before_start",
-            Self::AfterReady => "after_ready",
-        })
-    }
 }
 
 impl From<TrafficHook> for Hook {

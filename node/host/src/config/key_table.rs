@@ -179,11 +179,11 @@ pub const KEYS: &[ConfigKey] = &[
     ConfigKey {
         name: "web_sign_in",
         value_type: ValueType::Switch,
-        default: None,
+        default: Some("true"),
         sample: "true",
         doc: &[
             "Whether the web page shows anything only after a sign-in by baton web. Otherwise every user and service of this",
-            "server can read it. Default: true, except on a server that was set up before this key existed.",
+            "server can read it.",
         ],
     },
     ConfigKey {

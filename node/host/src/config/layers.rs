@@ -69,11 +69,6 @@ impl Layers {
         matches!(self.0.get(key), Some((Value::Switch(true), _)))
     }
 
-    /// Like [`Self::switch`], for a key without a default.
-    pub(super) fn optional_switch(&self, key: &str) -> Option<bool> {
-        self.0.contains_key(key).then(|| self.switch(key))
-    }
-
     /// Returns the source of a value; [`SettingSource::Default`] if it is not set.
     pub(super) fn source(&self, key: &str) -> SettingSource {
         self.0.get(key).map_or(SettingSource::Default, |(_, source)| source.clone())

@@ -106,9 +106,8 @@ pub struct MonitoringConfig {
     pub web_listen: Option<SocketAddr>,
     /// Host names under which browsers may request the page.
     pub web_names: Vec<String>,
-    /// Whether the page requires signing in. With `None`, the default depends on the age of the
-    /// installation.
-    pub web_sign_in: Option<bool>,
+    /// Whether the page requires signing in.
+    pub web_sign_in: bool,
     /// Address that offers only the metrics; `None` if it is off.
     pub metrics_listen: Option<SocketAddr>,
     /// How long a server, or the leader, must be unreachable before it is reported as lost.
@@ -245,7 +244,7 @@ impl Config {
             monitoring: MonitoringConfig {
                 web_listen: layers.required("web_listen", parse_address_or_off)?,
                 web_names: layers.list("web_names", |text| Ok(text.to_ascii_lowercase()))?,
-                web_sign_in: layers.optional_switch("web_sign_in"),
+                web_sign_in: layers.switch("web_sign_in"),
                 metrics_listen: layers.required("metrics_listen", parse_address_or_off)?,
                 lost_after: layers.required("lost_after", parse_lost_after)?,
                 log_format: layers.required("log_format", parse_log_format)?,

@@ -54,7 +54,8 @@ unsupported! {
     open_process(Pid) -> rustix::io::Result<OwnedFd>;
     signal_process(impl AsFd, Signal) -> io::Result<()>;
     adopt_orphans() -> io::Result<()>;
+    groups_of(&CStr, u32) -> io::Result<Vec<u32>>;
     name_process(&CStr) -> io::Result<()>;
-    open_diagnostics() -> io::Result<OwnedFd>;
+    established_connections(u16) -> io::Result<Vec<super::TcpConnection>>;
     watch_packets(&[Instruction]) -> io::Result<Socket>;
 }

@@ -8,12 +8,15 @@ use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{CWD, FallocateFlags, Mode, OFlags, ResolveFlags};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use rustix::time::ClockId;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
 use super::Instruction;
+
+#[path = "sock_diag.rs"]
+mod sock_diag;
+pub use sock_diag::established_connections;
 
 /// Whether this build can run as a server's daemon.
 pub const CAN_SERVE: bool = true;
@@ -120,10 +123,9 @@ pub fn name_process(name: &CStr) -> io::Result<()> {
     Ok(rustix::thread::set_name(name)?)
 }
 
-/// Opens a netlink socket for querying the kernel about other sockets (sock_diag(7)).
-pub fn open_diagnostics() -> io::Result<OwnedFd> {
-    let protocol = Some(netlink::SOCK_DIAG);
-    Ok(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol)?)
+/// Returns all groups of a user with this primary group.
+pub fn groups_of(user: &CStr, group: u32) -> io::Result<Vec<u32>> {
+    Ok(nix::unistd::getgrouplist(user, group.into())?.into_iter().map(Into::into).collect())
 }
 
 /// Opens a socket that gets a copy of each packet which a filter accepts. This needs the capability

@@ -7,6 +7,7 @@
 mod system;
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::Duration;
 
@@ -15,6 +16,17 @@ pub use system::*;
 
 /// A classic BPF instruction: opcode, jump if true, jump if false, and operand.
 pub type Instruction = (u16, u8, u8, u32);
+
+/// An established TCP connection, with the milliseconds since data was last sent and received.
+#[derive(Clone, Copy, Debug)]
+pub struct TcpConnection {
+    pub local: SocketAddr,
+    pub peer: SocketAddr,
+    pub sent_ms_ago: u32,
+    pub received_ms_ago: u32,
+    pub has_sent: bool,
+    pub has_received: bool,
+}
 
 /// Waits until a terminal has input. Returns `false` on timeout. Uses select(2), because poll(2)
 /// does not work for devices on macOS.

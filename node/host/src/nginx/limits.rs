@@ -1,6 +1,8 @@
 //! Raises nginx's limits for connections and open files. With a distribution's values, each
 //! processor core takes fewer than 400 WebSockets.
 
+use procfs_core::process::{LimitValue, Limits};
+
 use super::syntax;
 
 pub const MAIN_FILE: &str = "/etc/nginx/nginx.conf";
@@ -11,9 +13,10 @@ const CONNECTIONS: u64 = 32_768;
 /// Returns the most open files that a process can have here. In a container, not even root can exceed the
 /// limit of its first process. nginx would then stay at 1,024.
 pub fn open_files_max() -> u64 {
-    let limits = std::fs::read_to_string("/proc/1/limits").unwrap_or_default();
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    line.and_then(|it| it.split_whitespace().nth(1)?.parse().ok()).unwrap_or(u64::MAX)
+    match crate::processes::read(1, "limits").map(|it: Limits| it.max_open_files.hard_limit) {
+        Ok(LimitValue::Value(limit)) => limit,
+        Ok(LimitValue::Unlimited) | Err(_) => u64::MAX,
+    }
 }
 
 /// Returns `nginx.conf` with higher limits; `None` if it needs no change. A value that an admin has

@@ -39,7 +39,7 @@ impl NginxWorkers {
         let master = std::fs::read_to_string(pid_file).ok().and_then(|it| it.trim().parse().ok());
         let is_nginx = |id: &u32| {
             processes::name(*id).as_deref() == Some("nginx")
-                && processes::status(*id, "Uid").first() == Some(&geteuid().as_raw())
+                && processes::status(*id).is_ok_and(|it| it.ruid == geteuid().as_raw())
         };
         master
             .filter(is_nginx)

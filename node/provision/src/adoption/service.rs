@@ -15,6 +15,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_host::config::UnitConfig;
 use baton_host::mounts;
+use baton_host::tcp_table::{self, TcpState};
 use baton_service::directory::GroupDirectory;
 use baton_service::listener::{self, ServiceProcesses};
 use baton_service::probe::probe;
@@ -29,9 +30,6 @@ const UNKNOWN_PATH: &str = "/baton-adopt-asks-for-no-such-page";
 
 /// Parts of the names of units that usually serve several sites.
 const SHARED_UNITS: [&str; 4] = ["fpm", "nginx", "apache2", "httpd"];
-
-/// State of a listening socket in `/proc/net/tcp`.
-const TCP_LISTEN: &str = "0A";
 
 pub(super) struct InspectedService {
     pub(super) unit: UnitConfig,
@@ -289,7 +287,7 @@ pub(super) fn cgroup_ports(cgroup: &str) -> BTreeSet<u16> {
     let read =
         |hierarchy| fs::read_to_string(format!("/sys/fs/cgroup{hierarchy}{cgroup}/cgroup.procs"));
     let processes = read("").or_else(|_| read("/systemd"));
-    processes.unwrap_or_default().lines().flat_map(process_ports).collect_set()
+    processes.unwrap_or_default().lines().flat_map(str::parse).flat_map(process_ports).collect_set()
 }
 
 pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, CommandError> {
@@ -304,32 +302,10 @@ pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, CommandError> {
     }
 }
 
-fn process_ports(pid: &str) -> BTreeSet<u16> {
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let links = files.filter_map(|file| fs::read_link(file.path()).ok());
-    let sockets: BTreeSet<String> = links
-        .filter_map(|link| {
-            let link = link.to_str()?;
-            Some(link.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned())
-        })
-        .collect_set();
-    let table = |name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
-    [table("tcp"), table("tcp6")]
-        .iter()
-        .flat_map(|table| listening_ports_in(table, &sockets))
-        .collect_set()
-}
-
-/// Returns the ports of listening `sockets` in a table such as `/proc/net/tcp` (proc(5)).
-fn listening_ports_in(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
-    let port = |line: &str| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let (local_address, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
-        let (_, port) = local_address.rsplit_once(':')?;
-        (*state == TCP_LISTEN && sockets.contains(*inode))
-            .then(|| u16::from_str_radix(port, 16).ok())?
-    };
-    table.lines().filter_map(port).collect()
+fn process_ports(process: u32) -> Vec<u16> {
+    let inodes = baton_host::processes::sockets(process).unwrap_or_default();
+    let sockets = tcp_table::read(process, TcpState::Listen).unwrap_or_default();
+    sockets.iter().filter(|it| inodes.contains(&it.inode)).map(|it| it.local.port()).collect()
 }
 
 /// Returns a probe that the service passes now. `archives` are the names of its WAR files.
@@ -382,11 +358,10 @@ mod tests {
 
     #[test]
     fn ports_come_only_from_listening_sockets_of_the_service() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
-             0: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0 0 51 1 0 100 0\n\
-             1: 0100007F:1F91 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0 0 52 1 0 100 0\n\
-             2: 0100007F:1F90 0100007F:9C40 01 00000000:00000000 00:00000000 00000000  0 0 53 1 0 100 0\n";
-        let own = ["51", "53"].map(str::to_owned).into();
-        assert_eq!(listening_ports_in(table, &own), [8080]);
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let ports = process_ports(std::process::id());
+        assert!(ports.contains(&listener.local_addr().unwrap().port()));
+        assert!(!ports.contains(&client.local_addr().unwrap().port()));
     }
 }

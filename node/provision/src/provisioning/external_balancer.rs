@@ -13,12 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::ProvisioningPlan;
 use super::change::{DEFAULT_SITE, PlanStep};
 use super::frontend::{
-    add_preset_snippets, add_running_nginx, describe_cdn, describe_site_upgrade, granted_cdn,
-    store_grant,
+    add_preset_snippets, add_running_nginx, describe_cdn, granted_cdn, store_grant,
 };
 use baton_balancer::domains::SiteGrant;
 use baton_balancer::nginx::NginxSurvey;
-use baton_host::site::SiteEdition;
 use baton_host::snippet_files::NO_KEEPALIVE;
 
 /// Desired site on a server behind an external balancer.
@@ -55,7 +53,7 @@ impl ExternalBalancerSite {
             external_balancer: Some(balancer.clone()),
             cdn: granted_cdn(cdn, old_grant.as_ref()),
             is_default_server: false,
-            edition: SiteEdition::Second,
+            edition: Default::default(),
         };
         if old_grant.as_ref() != Some(&grant) {
             let description = format!(
@@ -68,18 +66,11 @@ impl ExternalBalancerSite {
                 .flat_map(|it| &it.external_balancer)
                 .find(|it| it.port != port)
                 .map(|it| format!("close port {}\n", it.port));
-            let old_external_grant =
-                old_grant.as_ref().filter(|before| before.external_balancer.is_some());
-            let upgrade_text = old_external_grant
-                .and_then(|before| describe_site_upgrade(plan.machine, group, before, &grant))
-                .unwrap_or_default();
             let cdn_line = describe_cdn(old_grant.as_ref(), &grant).map(|line| line + "\n");
             plan.changes.push(store_grant(
                 group,
                 &grant,
-                String::from_iter(closed_port_line.into_iter().chain(cdn_line))
-                    + &description
-                    + &upgrade_text,
+                String::from_iter(closed_port_line.into_iter().chain(cdn_line)) + &description,
             )?);
         }
         Ok(())

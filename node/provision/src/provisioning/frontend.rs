@@ -22,11 +22,9 @@ use baton_api::shell::suggest;
 use baton_api::view::format_local_time;
 use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
 use baton_balancer::domains::{SiteGrant, certbot, custom_certificate_path, own_lines};
-use baton_balancer::haproxy_config::files::diff;
 use baton_balancer::nginx::NginxSurvey;
 use baton_files::access::FileAccess;
 use baton_files::text_file;
-use baton_host::site::SiteEdition;
 use baton_host::snippet_files::{BALANCER_UPLOAD_LIMIT, PresetSnippet, local_path};
 
 /// Timers by which the packages of certbot renew certificates.
@@ -99,7 +97,7 @@ impl FrontendSite {
             external_balancer: None,
             cdn: granted_cdn(cdn, old_grant.as_ref()),
             is_default_server: self.is_default_server,
-            edition: SiteEdition::Second,
+            edition: Default::default(),
         };
         if old_grant.as_ref() != Some(&grant) {
             plan.changes.push(grant_change(machine, group, old_grant.as_ref(), &grant)?);
@@ -320,20 +318,6 @@ pub(super) fn store_grant(
     })
 }
 
-/// Describes the upgrade of a site from an earlier edition to the current one, with a diff.
-pub(super) fn describe_site_upgrade(
-    machine: &dyn Machine,
-    group: &GroupName,
-    old_grant: &SiteGrant,
-    grant: &SiteGrant,
-) -> Option<String> {
-    let old_edition_grant = (old_grant.edition != grant.edition)
-        .then(|| SiteGrant { edition: old_grant.edition, ..grant.clone() })?;
-    let lines =
-        diff(&machine.preview_site(group, &old_edition_grant), &machine.preview_site(group, grant));
-    Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
-}
-
 /// Returns the change that stores a grant. For a first grant, the description shows the site as it
 /// will be with its certificates.
 fn grant_change(
@@ -380,10 +364,6 @@ fn grant_change(
         description += &format!(
             "\nkeep {} up to date, with a site for each domain:{site}",
             grant.file.display()
-        );
-    } else if !names.is_empty() {
-        description.extend(
-            old_grant.and_then(|old_grant| describe_site_upgrade(machine, group, old_grant, grant)),
         );
     }
     store_grant(group, grant, description)

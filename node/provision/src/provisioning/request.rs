@@ -73,13 +73,11 @@ pub struct ProvisionRequest {
     pub snippets: Option<DesiredSnippets>,
     /// Settings for nginx, with the hops (the nginx sites that a request passes) on this server to
     /// which they apply. `None` leaves them alone.
-    #[serde(default)]
     pub site: Option<(SiteSettings, Vec<NginxHop>)>,
     /// Ports that the server's firewall must leave open.
     #[serde(default)]
     pub ingress: Vec<IngressRule>,
     /// Directory and activation command, if the group has a directory.
-    #[serde(default)]
     pub activation: Option<Activation>,
     /// Whether another tool writes `node.toml`, and would undo a change of it.
     #[serde(rename = "keeps_config", default)]

@@ -29,7 +29,6 @@ pub struct StrayFile {
     #[serde(default)]
     pub kind: DataKind,
     /// Full path that has the data of this file's kind, and no file of the image.
-    #[serde(default)]
     pub data_path: Option<PathBuf>,
     /// Whether `persist` covers its directory, so that the next start moves it into a volume.
     pub is_in_persist: bool,

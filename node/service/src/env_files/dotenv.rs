@@ -45,7 +45,7 @@ impl ParsedVariables {
 
     /// Parses the dotenv syntax. Fails at the first invalid line.
     pub fn from_dotenv(text: &str) -> Result<Self, String> {
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let (mut parsed, mut rest, mut line) = (Self::default(), text.as_str(), 1);
         while !rest.is_empty() {
             let (first_line, mut next_lines) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -99,9 +99,7 @@ impl ParsedVariables {
     /// first invalid line.
     pub fn from_engine(text: &str) -> Result<Self, String> {
         let mut parsed = Self::default();
-        let lines = (1..).zip(
-            text.trim_start_matches('\u{feff}').lines().map(|it| it.trim_start_matches(BLANKS)),
-        );
+        let lines = (1..).zip(text.lines().map(|it| it.trim_start_matches(BLANKS)));
         for (line, text) in lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')) {
             let (name, value) =
                 text.split_once('=').ok_or_else(|| format!("line {line} is not NAME=value"))?;
@@ -152,7 +150,7 @@ mod tests {
     fn common_spellings_parse_to_the_intended_value() {
         for (text, value) in [
             ("A=b", "b"),
-            ("\u{feff}# note\r\n\r\n export A = b c # note\r\n", "b c"),
+            ("# note\r\n\r\n export A = b c # note\r\n", "b c"),
             ("A=django-insecure-#$x\\n'=", "django-insecure-#$x\\n'="),
             ("A= # empty", ""),
             ("A=\u{a0}b\u{a0}", "b"),

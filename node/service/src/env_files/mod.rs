@@ -120,5 +120,5 @@ fn read(file: &Path) -> io::Result<String> {
     if !file.metadata()?.is_file() {
         return Ok(String::new());
     }
-    text_file::read(file, FILE_BYTES_MAX)
+    text_file::read_verbatim(file, FILE_BYTES_MAX)
 }

@@ -102,10 +102,7 @@ pub fn supported_architectures() -> Vec<String> {
 
 fn find_executable(program: &str) -> Option<PathBuf> {
     // Without systemd, a service inherits the daemon's `PATH`.
-    let daemon_path = std::env::var_os("PATH").unwrap_or_default();
-    let directories =
-        SYSTEM_PATH.map(PathBuf::from).into_iter().chain(std::env::split_paths(&daemon_path));
-    directories.map(|it| it.join(program)).find(|it| it.is_absolute() && it.is_file())
+    baton_files::search_path::find_all(program, &SYSTEM_PATH, &[]).next()
 }
 
 async fn run_unprivileged(program: &str, argument: &str) -> Option<String> {

@@ -13,9 +13,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Signal, kill_process};
 
-use super::identity::{ProcStat, to_pid};
+use super::identity::to_pid;
 use super::message::Containment;
 use baton_base::collect::CollectTree as _;
+use baton_host::processes::{self, has_exited};
+use procfs_core::ProcessCGroups;
+use procfs_core::process::{MountInfos, Stat};
 
 /// How many levels below the service's cgroup are searched. Deeper levels exist only if somebody is
 /// trying to hide.
@@ -163,28 +166,18 @@ fn remove_empty_cgroups(parent_cgroup: &Path) {
 
 /// Returns the mount point of cgroup2, and the directory of the cgroup that this process is in.
 fn current_cgroup() -> Result<(PathBuf, PathBuf), String> {
-    let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
-    let mounts = read("/proc/self/mountinfo")?;
-    let (root, mount) = cgroup2_mount(&mounts).ok_or("no cgroup2 is mounted")?;
-    let cgroup_file = read("/proc/self/cgroup")?;
-    let cgroup_entry = cgroup_file.lines().find_map(|line| line.strip_prefix("0::"));
-    let cgroup_path = Path::new(cgroup_entry.ok_or("this process is in no cgroup2")?);
-    let relative_path = cgroup_path
-        .strip_prefix(&root)
+    let (own_id, read_error) = (std::process::id(), |error| format!("/proc: {error}"));
+    let mounts: MountInfos = processes::read(own_id, "mountinfo").map_err(read_error)?;
+    let mount =
+        mounts.into_iter().find(|it| it.fs_type == "cgroup2").ok_or("no cgroup2 is mounted")?;
+    let ProcessCGroups(cgroups) = processes::read(own_id, "cgroup").map_err(read_error)?;
+    let cgroup =
+        cgroups.iter().find(|it| it.hierarchy == 0).ok_or("this process is in no cgroup2")?;
+    let relative_path = Path::new(&cgroup.pathname)
+        .strip_prefix(&mount.root)
         .map_err(|_| "the cgroup of this process lies outside the mount")?;
-    let cgroup_dir = mount.join(relative_path);
-    Ok((mount, cgroup_dir))
-}
-
-/// Returns the root and the mount point of the first cgroup2 in a mountinfo (proc(5)): fields 4
-/// and 5. The type of the file system is the first field after ` - `.
-fn cgroup2_mount(mountinfo: &str) -> Option<(PathBuf, PathBuf)> {
-    mountinfo.lines().find_map(|line| {
-        let (location, kind) = line.split_once(" - ")?;
-        (kind.split(' ').next()? == "cgroup2").then_some(())?;
-        let mut fields = location.split(' ').skip(3);
-        Some((fields.next()?.into(), fields.next()?.into()))
-    })
+    let cgroup_dir = mount.mount_point.join(relative_path);
+    Ok((mount.mount_point, cgroup_dir))
 }
 
 fn cgroup_members(dir: &Path, depth: usize, pids: &mut Vec<u32>) {
@@ -207,17 +200,14 @@ fn tree_members(family: ProcessFamily<'_>, shim: u32) -> Vec<u32> {
             && (is_descendant(&processes, pid, &[Some(shim), family.main_pid])
                 || has_marker(pid, &marker))
     };
-    let living_pids = processes.iter().filter(|(_, stat)| !stat.has_exited()).map(|(pid, _)| *pid);
+    let living_pids = processes.iter().filter(|(_, stat)| !has_exited(stat)).map(|(pid, _)| *pid);
     living_pids.filter(|pid| is_member(*pid)).collect()
 }
 
-fn is_descendant(
-    processes: &BTreeMap<u32, ProcStat>,
-    pid: u32,
-    ancestor_pids: &[Option<u32>],
-) -> bool {
-    let parents =
-        std::iter::successors(Some(pid), |pid| processes.get(pid).map(|stat| stat.parent));
+fn is_descendant(processes: &BTreeMap<u32, Stat>, pid: u32, ancestor_pids: &[Option<u32>]) -> bool {
+    let parents = std::iter::successors(Some(pid), |pid| {
+        processes.get(pid).map(|stat| stat.ppid.unsigned_abs())
+    });
     parents.take(ANCESTORS_MAX).any(|ancestor| ancestor_pids.contains(&Some(ancestor)))
 }
 
@@ -227,26 +217,16 @@ fn has_marker(pid: u32, marker: &str) -> bool {
     environment.split(|byte| *byte == 0).any(|entry| entry == marker.as_bytes())
 }
 
-fn all_processes() -> BTreeMap<u32, ProcStat> {
-    let Ok(entries) = fs::read_dir("/proc") else { return BTreeMap::new() };
-    let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(|pid| Some((pid, ProcStat::read(pid).ok()?))).collect_map()
+fn all_processes() -> BTreeMap<u32, Stat> {
+    processes::all()
+        .into_iter()
+        .filter_map(|pid| Some((pid, processes::stat(pid).ok()?)))
+        .collect_map()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_mount_is_found_on_hybrid_and_plain_hosts() {
-        let hybrid = "31 23 0:28 / /sys/fs/cgroup rw - tmpfs tmpfs rw\n\
-                      32 31 0:29 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
-                      41 31 0:38 / /sys/fs/cgroup/unified rw shared:9 - cgroup2 cgroup2 rw";
-        assert_eq!(cgroup2_mount(hybrid), Some(("/".into(), "/sys/fs/cgroup/unified".into())));
-        let plain = "30 23 0:26 /a /sys/fs/cgroup rw - cgroup2 cgroup rw";
-        assert_eq!(cgroup2_mount(plain), Some(("/a".into(), "/sys/fs/cgroup".into())));
-        assert_eq!(cgroup2_mount("1 2 0:3 / / rw - ext4 /dev/x rw"), None);
-    }
 
     fn spawn_sleep(marker: Option<&Path>) -> std::process::Child {
         let mut command = std::process::Command::new("sleep");

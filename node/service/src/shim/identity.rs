@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 
+use baton_host::processes;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +21,7 @@ pub struct ProcessIdentity {
 impl ProcessIdentity {
     /// Returns the identity of the process that currently has this id. Fails if there is none.
     pub fn from_pid(pid: u32) -> io::Result<Self> {
-        Ok(Self { pid, start_time: ProcStat::read(pid)?.start_time, boot_id: boot_id()? })
+        Ok(Self { pid, start_time: processes::stat(pid)?.starttime, boot_id: boot_id()? })
     }
 
     /// Opens a pidfd for the process. Returns `None` if it has exited.
@@ -32,8 +33,8 @@ impl ProcessIdentity {
             return Ok(None);
         }
         let Some(handle) = open_pidfd(self.pid)? else { return Ok(None) };
-        match ProcStat::read(self.pid) {
-            Ok(stat) if stat.start_time == self.start_time && !stat.has_exited() => {
+        match processes::stat(self.pid) {
+            Ok(stat) if stat.starttime == self.start_time && !processes::has_exited(&stat) => {
                 Ok(Some(handle))
             }
             Ok(_) => Ok(None),
@@ -55,37 +56,6 @@ pub(super) fn open_pidfd(pid: u32) -> io::Result<Option<OwnedFd>> {
 
 pub(super) fn to_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
-}
-
-/// Fields of `/proc/PID/stat` that matter here.
-pub(super) struct ProcStat {
-    pub state: char,
-    pub parent: u32,
-    pub start_time: u64,
-}
-
-impl ProcStat {
-    pub fn read(pid: u32) -> io::Result<Self> {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        Self::parse(&text).ok_or_else(|| io::Error::other("/proc/PID/stat has another form"))
-    }
-
-    /// Parses `/proc/PID/stat` (proc(5)). The command name is in parentheses and may itself contain
-    /// parentheses and spaces, so parsing starts after the last one.
-    fn parse(text: &str) -> Option<Self> {
-        let (_, rest) = text.rsplit_once(") ")?;
-        let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-        Some(Self {
-            state: fields.first()?.chars().next()?,
-            parent: fields.get(1)?.parse().ok()?,
-            start_time: fields.get(19)?.parse().ok()?,
-        })
-    }
-
-    /// Returns whether the process is dead, even if not reaped yet.
-    pub fn has_exited(&self) -> bool {
-        matches!(self.state, 'Z' | 'X' | 'x')
-    }
 }
 
 fn is_gone(error: &io::Error) -> bool {
@@ -110,12 +80,5 @@ mod tests {
         assert!(other_incarnation.open().unwrap().is_none());
         let other_boot = ProcessIdentity { boot_id: "another".into(), ..me };
         assert!(other_boot.open().unwrap().is_none());
-    }
-
-    #[test]
-    fn stat_parses_a_name_with_parentheses_and_spaces() {
-        let tail = (0..16).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
-        let stat = ProcStat::parse(&format!("7 (a) b) S 5 6 8 {tail}")).unwrap();
-        assert_eq!((stat.state, stat.parent, stat.start_time), ('S', 5, 15));
     }
 }

@@ -119,24 +119,17 @@ pub enum ShimRejection {
 }
 
 /// How a process exited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum ProcessExit {
     /// Exited with this code.
+    #[display("exit code {_0}")]
     Code(i32),
     /// Killed by this signal.
+    #[display("signal {_0}")]
     Signal(i32),
     /// The shim had adopted the process, and only the parent learns the exit status.
+    #[display("ended while its shim was away")]
     Unknown,
-}
-
-impl std::fmt::Display for ProcessExit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Code(code) => write!(f, "exit code {code}"),
-            Self::Signal(signal) => write!(f, "signal {signal}"),
-            Self::Unknown => f.write_str("ended while its shim was away"),
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

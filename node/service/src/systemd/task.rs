@@ -5,7 +5,6 @@
 //! outcome of a task, and a missing unit means that the task was interrupted.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use baton_base::id::GroupName;
@@ -52,13 +51,6 @@ pub(crate) fn free_unit_name(
     held_units: &[String],
 ) -> String {
     let stem = match trigger {
-        // A daemon of version 0.4 may have started the task.
-        TaskTrigger::Task(permit_id, _)
-            if Path::new(&format!("{RUNTIME_UNIT_DIR}/{TASK_PREFIX}{permit_id}.service"))
-                .exists() =>
-        {
-            format!("{TASK_PREFIX}{permit_id}")
-        }
         TaskTrigger::Task(permit_id, name) => format!("{TASK_PREFIX}{group}:{name}:{permit_id}"),
         TaskTrigger::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
     };

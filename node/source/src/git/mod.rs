@@ -6,7 +6,6 @@
 mod command;
 mod local;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -30,7 +29,8 @@ const GITHUB_PREFIX: &str = "github:";
 const GIT_PREFIX: &str = "git+";
 
 /// Repository with the branch, tag or commit to release.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{reference} of {}", without_credentials(url))]
 pub struct Repository {
     url: String,
     reference: String,
@@ -281,12 +281,6 @@ pub fn version_of(tag: Option<&str>, origin: &Origin) -> Result<Version, Command
     let is_invalid_char = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
     let tag = tag.and_then(|tag| tag.replace(is_invalid_char, "-").parse().ok());
     tag.map_or_else(|| origin.short_commit().parse(), Ok).map_err(CommandError::error)
-}
-
-impl fmt::Display for Repository {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {}", self.reference, without_credentials(&self.url))
-    }
 }
 
 /// Removes the user and the password from an address.

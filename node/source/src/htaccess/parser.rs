@@ -228,7 +228,7 @@ enum Nesting {
 /// Returns the lines without comments. A trailing backslash joins a line to the next.
 fn logical_lines(text: &str) -> Vec<HtaccessLine> {
     let (mut joined_lines, mut continues) = (Vec::<HtaccessLine>::new(), false);
-    for (index, text) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
+    for (index, text) in text.lines().map(str::trim).enumerate() {
         let stripped = text.strip_suffix('\\');
         match joined_lines.last_mut().filter(|_| continues) {
             Some(line) => line.text += stripped.unwrap_or(text),

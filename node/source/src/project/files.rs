@@ -46,16 +46,7 @@ pub(super) fn is_shell_safe(text: &str) -> bool {
 /// Decodes a file, and normalizes its line endings. Supports UTF-16, because `>` in Windows
 /// PowerShell writes it.
 fn decode(bytes: &[u8]) -> String {
-    let decode_utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes.as_chunks::<2>().0.iter().copied().map(unit);
-        String::from_utf16_lossy(&Vec::from_iter(units))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => decode_utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => decode_utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
+    encoding_rs::UTF_8.decode(bytes).0.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 impl Project {

@@ -15,7 +15,7 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::compression::Encoding;
 use baton_mesh::swarm::{
     Bitmap, Input, ObjectId, Output, ReleasePart, Swarm, SwarmConfig, TransferCommand,
-    TransferEvent, TransferUnit, WantedObject,
+    TransferEvent, WantedObject,
 };
 use baton_net::{BulkEvent, BulkFrame};
 use tempfile::TempDir;
@@ -79,9 +79,7 @@ fn noise(rng: &mut Rng, len: u64) -> Vec<u8> {
 
 fn new_swarm() -> Swarm {
     let (zone, (announce_timing, bandwidth)) = ("a".parse().unwrap(), Default::default());
-    let mut swarm = Swarm::new(SwarmConfig { zone, seed: 1, announce_timing, bandwidth });
-    swarm.handle(Instant::ZERO, Input::Unit(TransferUnit::Block));
-    swarm
+    Swarm::new(SwarmConfig { zone, seed: 1, announce_timing, bandwidth })
 }
 
 impl TestNode {

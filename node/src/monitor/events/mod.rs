@@ -29,8 +29,7 @@ const EVENTS_MAX: usize = 500;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct EventLogState {
     events: VecDeque<NumberedEvent>,
-    /// Used only in the file: events about problems are stored separately, because baton 0.5 could
-    /// not read the file if they were in `events`.
+    /// The previous release stores the events about problems apart. They are moved to `events`.
     #[serde(default)]
     problems: VecDeque<NumberedEvent>,
     /// Id of the newest event that was dropped.
@@ -166,12 +165,7 @@ impl EventLog {
         let file = self.file.lock().await;
         let (mut state, path) = (self.state.borrow().clone(), file.clone());
         change(&mut state);
-        let mut file_state = state.clone();
-        (file_state.problems, file_state.events) =
-            file_state.events.into_iter().partition(|numbered| {
-                matches!(numbered.event.kind, EventKind::Problem | EventKind::ProblemEnded)
-            });
-        let bytes = serde_json::to_vec(&file_state).unwrap_or_default();
+        let bytes = serde_json::to_vec(&state).unwrap_or_default();
         let write_result =
             tokio::task::spawn_blocking(move || write_atomically(&path, &bytes)).await;
         if let Ok(Err(error)) = write_result {

@@ -244,7 +244,7 @@ impl SelfCheck {
         let health = NodeHealth {
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
-                && self.config.monitoring.web_sign_in == Some(false),
+                && !self.config.monitoring.web_sign_in,
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             disk_free_inodes: disks::free_inodes(&self.config.data_dir),
             addresses: if_addrs::get_if_addrs()

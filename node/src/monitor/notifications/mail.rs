@@ -1,10 +1,9 @@
 //! Delivers a notification by SMTP.
 
-use lettre::address::{Address, Envelope};
+use lettre::transport::smtp::AsyncSmtpTransportBuilder;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
-use lettre::transport::smtp::{AsyncSmtpTransportBuilder, Error};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
@@ -16,63 +15,13 @@ use super::message::NotificationMessage;
 use baton_api::http_client::{describe_root_cause, trusted_certificates};
 use baton_host::config::EmailConfig;
 
-/// A message with its envelope and credentials.
-struct Mail {
-    envelope: Envelope,
-    text: String,
-    login: Option<Credentials>,
-}
-
-impl Mail {
-    async fn deliver(&self, server: AsyncSmtpTransportBuilder) -> Result<(), Error> {
-        let Some(login) = self.login.clone() else { return self.attempt(server).await };
-        match self.attempt(server.clone().credentials(login)).await {
-            // A relay that recognizes its clients by their address offers no login, so try without
-            // one. A server that requires a login will reject the message.
-            Err(error)
-                if error.is_client()
-                    && describe_root_cause(&error).contains("authentication mechanism") =>
-            {
-                self.attempt(server).await
-            }
-            result => result,
-        }
-    }
-
-    async fn attempt(&self, server: AsyncSmtpTransportBuilder) -> Result<(), Error> {
-        server
-            .build::<Tokio1Executor>()
-            .send_raw(&self.envelope, self.text.as_bytes())
-            .await
-            .map(drop)
-    }
-}
-
 /// Delivers a message. Dropping the future stops the attempt.
 pub(super) async fn send(
     config: &EmailConfig,
     message: &NotificationMessage<'_>,
 ) -> Result<(), DeliveryError> {
-    let parse_address = |text: &String| {
-        text.trim_matches(['<', '>']).parse::<Address>().map_err(|error| format!("{text}: {error}"))
-    };
-    let to = config.to.iter().map(parse_address).collect::<Result<_, _>>()?;
-    let envelope =
-        Envelope::new(Some(parse_address(&config.from)?), to).map_err(|error| error.to_string())?;
-    let (text, (server, login)) = (message.email(config), transport(config)?);
-    let mail = Mail { envelope, text, login };
-    let mut result = mail.deliver(server.clone()).await;
-    if let Err(error) = &result
-        && !needs_tls(config)
-        && !can_connect(server.clone()).await
-        && can_connect(server.clone().tls(Tls::None)).await
-    {
-        tracing::warn!(
-            error = describe_root_cause(error),
-            "STARTTLS fails, so the mail is not encrypted"
-        );
-        result = mail.deliver(server.tls(Tls::None)).await;
-    }
+    let mail = message.email(config).map_err(|error| error.to_string())?;
+    let result = transport(config)?.build::<Tokio1Executor>().send(mail).await.map(drop);
     result.map_err(|error| {
         let kind = match (error.is_permanent(), error.status().map(u16::from)) {
             // These codes concern the connection or the login, not the message. A retry can
@@ -92,13 +41,7 @@ fn needs_tls(config: &EmailConfig) -> bool {
     config.login.is_some() || Url::parse(&config.server).is_ok_and(|url| url.scheme() == "smtps")
 }
 
-async fn can_connect(server: AsyncSmtpTransportBuilder) -> bool {
-    server.build::<Tokio1Executor>().test_connection().await.is_ok_and(|greets| greets)
-}
-
-fn transport(
-    config: &EmailConfig,
-) -> Result<(AsyncSmtpTransportBuilder, Option<Credentials>), String> {
+fn transport(config: &EmailConfig) -> Result<AsyncSmtpTransportBuilder, String> {
     let url = Url::parse(&config.server).map_err(|error| format!("smtp: {error}"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let (tls, port) = match (url.scheme(), needs_tls(config)) {
@@ -125,9 +68,9 @@ fn transport(
             (user.clone(), password)
         }
         (None, Some(password)) => (decode(url.username()), decode(password)),
-        (None, None) => return Ok((transport, None)),
+        (None, None) => return Ok(transport),
     };
-    Ok((transport, Some(Credentials::new(user, password))))
+    Ok(transport.credentials(Credentials::new(user, password)))
 }
 
 fn tls_parameters(host: &str, is_verified: bool) -> Result<TlsParameters, String> {

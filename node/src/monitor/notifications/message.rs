@@ -1,10 +1,12 @@
 //! Formats an event for each kind of destination. Parts of the text come from services, so every
 //! format escapes them.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use baton_rollout::monitor::event::MonitorEvent;
-use data_encoding::{BASE64, BASE64_MIME};
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use lettre::message::header::{HeaderName, HeaderValue};
+use lettre::message::{Mailbox, SinglePart};
+use lettre::{Address, Message};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -61,43 +63,29 @@ impl NotificationMessage<'_> {
         json!({"type": "message", "attachments": [attachment]})
     }
 
-    /// Returns the e-mail with its headers.
-    pub(super) fn email(&self, EmailConfig { to, from, .. }: &EmailConfig) -> String {
-        let at = Timestamp::from_second(i64::try_from(self.event.at.0).unwrap_or_default());
-        let date =
-            at.unwrap_or_default().to_zoned_datetime(TimeZone::UTC).strftime("%a, %d %b %Y %T %z");
+    pub(super) fn email(
+        &self,
+        config: &EmailConfig,
+    ) -> Result<Message, Box<dyn std::error::Error + Send + Sync>> {
+        let from: Address = config.from.trim_matches(['<', '>']).parse()?;
         let id = blake3::hash(format!("{}/{}", self.mesh, self.event.key).as_bytes()).to_hex();
-        let domain = from.rsplit('@').next().unwrap_or_default();
+        let automatic = HeaderValue::new(
+            HeaderName::new_from_ascii_str("Auto-Submitted"),
+            "auto-generated".to_owned(),
+        );
+        let mut mail = Message::builder()
+            .message_id(Some(format!("<{id}@{}>", from.domain())))
+            .from(Mailbox::new(Some("baton".to_owned()), from))
+            .subject(self.title())
+            .date(UNIX_EPOCH + Duration::from_secs(self.event.at.0))
+            .raw_header(automatic);
+        for to in &config.to {
+            mail = mail.to(to.parse()?);
+        }
         let detail = self.event.detail.as_ref().map(|it| format!("\n{it}\n")).unwrap_or_default();
         let text = format!("{}\n{detail}\nSent by baton on {}.\n", self.event.summary, self.sender);
-        let lines = [
-            format!("From: baton <{from}>"),
-            format!("To: {}", to.join(", ")),
-            format!("Subject: {}", encode_header(&self.title())),
-            format!("Date: {date}"),
-            format!("Message-ID: <{id}@{domain}>"),
-            "Auto-Submitted: auto-generated".to_owned(),
-            "MIME-Version: 1.0".to_owned(),
-            "Content-Type: text/plain; charset=utf-8".to_owned(),
-            "Content-Transfer-Encoding: base64".to_owned(),
-            String::new(),
-            BASE64_MIME.encode(text.replace('\n', "\r\n").as_bytes()),
-        ];
-        lines.join("\r\n")
+        Ok(mail.singlepart(SinglePart::plain(text))?)
     }
-}
-
-/// Encodes text for a header, unless it is ASCII. RFC 2047 allows 75 bytes for each encoded word.
-fn encode_header(text: &str) -> String {
-    if text.is_ascii() {
-        return text.to_owned();
-    }
-    let characters: Vec<_> = text.chars().collect();
-    let word = |part: &[char]| {
-        format!("=?utf-8?B?{}?=", BASE64.encode(String::from_iter(part).as_bytes()))
-    };
-    // Eleven characters have at most 44 bytes, so the word fits even in Base64.
-    characters.chunks(11).map(word).collect::<Vec<_>>().join("\r\n ")
 }
 
 #[cfg(test)]
@@ -121,6 +109,7 @@ mod tests {
         assert_eq!(slack["text"], ":warning: [acme] x  Bcc: a@b\n```\n''' &lt;!channel&gt;\n```");
         let (to, from) = (vec!["ops@example.org".to_owned()], "baton@example.org".to_owned());
         let email = message.email(&EmailConfig { to, from, server: String::new(), login: None });
+        let email = String::from_utf8(email.unwrap().formatted()).unwrap();
         assert!(
             email.contains(
                 "\r\nSubject: [acme] x  Bcc: a@b\r\nDate: Thu, 01 Jan 1970 00:00:00 +0000"

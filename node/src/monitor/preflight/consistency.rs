@@ -5,7 +5,6 @@
 use std::time::{Duration, Instant};
 
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_host::snippet_files;
 use baton_protocol::node::{Node, Operation};
 use baton_rollout::cluster::group::Group;
@@ -39,7 +38,6 @@ struct ConsistencyCheck {
     snippets: Option<ConfigSnippets>,
     /// Servers in service whose storage is compared with this one's, the connected ones first.
     compared_servers: Vec<NodeId>,
-    level: Level,
     /// Set if the leader has found that none of the other servers is serving: the addresses of
     /// their services, and the paths in `persist`.
     sole_candidate_check: Option<(Vec<String>, String)>,
@@ -99,7 +97,6 @@ impl ConsistencyCheck {
                     state.snippets(name).map(|snippets| snippets.for_targets(&snippet_targets))
                 },
                 compared_servers: others,
-                level: cluster.level(),
                 sole_candidate_check: group.is_only_candidate(node).then(|| {
                     let persist = group
                         .settings
@@ -148,7 +145,7 @@ impl ConsistencyCheck {
             shared_storage::compare(node, group, new_server, &self.compared_servers).await,
             self.compared_servers.as_slice(),
         ) {
-            (None | Some(Consistency::Equal), [only_server]) if self.level >= Level::SEVENTH => {
+            (None | Some(Consistency::Equal), [only_server]) => {
                 shared_storage::compare_with_only_server(node, group, new_server, *only_server)
                     .await
             }

@@ -16,7 +16,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The response is not trusted: the server may be getting removed because it was compromised.
 const PATHS_MAX: usize = 100;
 
-/// Queries a server. If it is unreachable or runs an older baton, returns the paths that its groups
+/// Queries a server. If it is unreachable, returns the paths that its groups
 /// are defined to keep. Returns `None` if there is no such server.
 pub(crate) async fn fetch(node: &NodeHandle, name: NodeName) -> Option<ServerData> {
     let id_lookup = node.inspect(move |state, _| {

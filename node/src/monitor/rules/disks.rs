@@ -5,28 +5,15 @@ use baton_api::health::{Disk, NodeHealth};
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::format_bytes;
 use baton_rollout::agent::report::WriteFault;
-use baton_rollout::monitor::machine::{
-    DISK_FREE_MIN, DiskResource, DiskShortage, INODES_FREE_MIN, disk_shortage,
-};
+use baton_rollout::monitor::machine::{DiskResource, DiskShortage, disk_shortage};
 
 use super::Observations;
 
 /// Reports disks that are full or nearly full.
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let server_problems = |node: &NodeHealth| {
-        // An older daemon reports only one disk, without its size.
-        let legacy_disk =
-            node.disk_free_bytes.filter(|_| node.disks.is_empty()).map(|free_bytes| Disk {
-                path: "/".to_owned(),
-                has_data: true,
-                bytes: 4 * DISK_FREE_MIN,
-                free_bytes,
-                inodes: 4 * INODES_FREE_MIN,
-                free_inodes: node.disk_free_inodes.unwrap_or(u64::MAX),
-            });
-        let mut problems = Vec::from_iter(
-            node.disks.iter().chain(&legacy_disk).filter_map(|disk| disk_problem(&node.node, disk)),
-        );
+        let mut problems =
+            Vec::from_iter(node.disks.iter().filter_map(|disk| disk_problem(&node.node, disk)));
         if problems.is_empty() && node.lacks_room {
             problems.push(
                 ProblemKind::Disk
@@ -85,8 +72,11 @@ mod tests {
     #[test]
     fn disk_is_reported_before_it_is_full() {
         let mut observations = three_servers();
-        observations.health.nodes[0].disk_free_bytes = Some(DISK_FREE_MIN);
-        observations.health.nodes[1].disk_free_bytes = Some(300 << 20);
+        for (node, free_bytes) in observations.health.nodes.iter_mut().zip([1 << 30, 300 << 20]) {
+            let (path, bytes, inodes) = ("/".to_owned(), 4 << 30, 1 << 20);
+            node.disks =
+                vec![Disk { path, has_data: true, bytes, free_bytes, inodes, free_inodes: inodes }];
+        }
         let problems = check(&observations);
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert!(

@@ -138,7 +138,6 @@ pub async fn diagnose(
             .map(|warning| RenderedProblem::new(&warning, reader).to_text()),
     );
     report.advice.extend(servers::unclear_variables(&observations));
-    report.advice.extend(servers::unprotected_web_pages(&observations));
     Ok(report)
 }
 

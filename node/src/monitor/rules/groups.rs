@@ -1,7 +1,6 @@
 //! Rules for groups, based on the leader's current view.
 
 use baton_rollout::cluster::health::AlarmKind;
-use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::coordinator::singleton::Placement;
 
 use super::{Observations, balancer, servers};
@@ -72,18 +71,12 @@ _ => None,
 
 fn traffic_problems(observations: &Observations, group: &GroupView) -> Vec<Problem> {
     let name = &group.name;
-    let mut problems = Vec::from_iter(group.alarms.iter().map(|(kind, text)| {
-        // An older leader sends only the text, which includes the fixes.
-        let (text, fixes) = match group.alarm_details.get(kind) {
-            Some(alarm) if alarm.cause == Some(AlarmCauseView::Deployment) => {
-                (alarm.text.clone(), alarm.fixes.clone())
-            }
-            Some(alarm) => (
-                alarm.text.clone() + &quote_frequent_error(observations, name),
-                alarm.fixes.clone(),
-            ),
-            None => (text.clone(), Vec::new()),
+    let mut problems = Vec::from_iter(group.alarm_details.iter().map(|(kind, alarm)| {
+        let quote = match alarm.cause {
+            Some(AlarmCauseView::Deployment) => String::new(),
+            _ => quote_frequent_error(observations, name),
         };
+        let (text, fixes) = (alarm.text.clone() + &quote, alarm.fixes.clone());
         ProblemKind::Alarm
             .for_group(name, first_line(&text))
             .with_topic(format!("{kind:?}"))
@@ -172,14 +165,6 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
     problems.extend(group.worker_failures.iter().map(|(server, reason)| {
         worker_problem(&format!("on {server}, {reason}")).on_server(server)
     }));
-    // An older leader sends only preformatted messages.
-    problems.extend(
-        group
-            .failed_workers
-            .iter()
-            .filter(|_| group.worker_failures.is_empty())
-            .map(|text| worker_problem(text)),
-    );
     problems.extend(
         group
             .failed_transfers
@@ -248,10 +233,7 @@ fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Prob
         )
     });
     problems.extend(certificates.take(LISTED_NAMES_MAX));
-    problems.extend(
-        legacy_site_problem(group, "with which an uploaded script can run")
-            .filter(|_| group.settings.kind == Some(GroupKind::Php)),
-    );
+    problems.extend(old_site_problem(group));
     problems
 }
 
@@ -271,11 +253,13 @@ pub fn site_update_fix(group: &GroupView) -> Fix {
     Fix::create_group(&group.name).with_options(options).hint("to see the difference and update it")
 }
 
-/// Reports a site that baton 0.5 wrote, and the `harm` that it does.
-pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
+/// Reports a site of files that lacks baton's rules.
+fn old_site_problem(group: &GroupView) -> Option<Problem> {
     let (name, servers, fix) = (&group.name, &group.front.old_sites, site_update_fix(group));
-    let problem =
-        format!("the site in nginx on {} is that of baton 0.5, {harm}", list_names(servers));
+    let problem = format!(
+        "the site in nginx on {} is that of baton 0.5, which serves private files",
+        list_names(servers)
+    );
     (!servers.is_empty()).then(|| {
         ProblemKind::Balancer.for_group(name, problem).with_topic("old site").with_fix(fix)
     })

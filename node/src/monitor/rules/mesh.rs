@@ -56,9 +56,7 @@ fn quorum_problem(observations: &Observations) -> Option<Problem> {
     if silent_voters.len() <= status.voters_to_spare || status.connected >= status.members {
         let problem = match (&status.leader, &status.silent) {
             (None, _) => "there is no leader, so no permit can be granted",
-            (_, None) => {
-                "the leader does not answer, or runs an older version of baton, so this state may be old"
-            }
+            (_, None) => "the leader does not answer, so this state may be old",
             _ => return None,
         };
         // Such servers answer, and must not vote until a majority has given them the state.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
-use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::{Observations, groups};
 use baton_api::fix::Fix;
@@ -146,12 +145,6 @@ impl Notices {
             )
             .join("; "),
         );
-        if let Some(site) =
-            groups::legacy_site_problem(group, "with the limits of nginx's defaults")
-                .filter(|_| group.settings.kind != Some(GroupKind::Php))
-        {
-            self.add_advice(site.lines(&ShellContext::default()).concat());
-        }
         for server in &group.settings.leaving {
             self.add_advice(format!(
                 "{name}: {server} is to leave, and serves until its turn: {}",

@@ -63,16 +63,13 @@ pub fn differing_files(observations: &Observations) -> Vec<Problem> {
 /// Reports servers that fail to send notifications.
 pub fn notifications(observations: &Observations) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for NodeHealth { node, notification_errors, undelivered, .. } in &observations.health.nodes {
+    for NodeHealth { node, notification_errors, .. } in &observations.health.nodes {
         problems.extend(notification_errors.iter().map(|(destination, error)| {
             ProblemKind::Notifications
                 .for_server(node, format!("notifications to {destination} fail: {error}"))
                 .with_topic(destination)
                 .with_fix(Fix::notify().on(node).hint("to try again"))
         }));
-        // An older daemon sends only preformatted messages.
-        let messages = undelivered.iter().filter(|_| notification_errors.is_empty());
-        problems.extend(messages.map(|text| ProblemKind::Notifications.for_server(node, text)));
     }
     problems
 }
@@ -127,20 +124,6 @@ pub fn unclear_variables(observations: &Observations) -> Vec<String> {
     let problems = unclear
         .map(|(node, _, line)| ProblemKind::Variables.with_message(&line.text).on_server(node));
     Problem::merge_servers(problems).iter().map(baton_api::problem::describe).collect()
-}
-
-/// Recommends a sign-in for servers whose web page has none.
-pub fn unprotected_web_pages(observations: &Observations) -> Option<String> {
-    let unprotected_servers = Vec::from_iter(
-        observations.health.nodes.iter().filter(|it| it.has_open_page).map(|it| it.node.as_str()),
-    );
-    (!unprotected_servers.is_empty()).then(|| {
-        format!(
-            "every user and service can read the web page on {}. To ask for a sign-in, write web_sign_in = true at the top of \
-             /etc/baton/node.toml there, and run: systemctl reload baton",
-            unprotected_servers.join(", ")
-        )
-    })
 }
 
 fn variables_problems(

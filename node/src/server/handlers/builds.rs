@@ -7,7 +7,6 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::codec;
 use baton_base::id::{GroupName, LogIndex};
-use baton_base::level::Level;
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_rollout::cluster::build_request::{BuildRejection, SignedBuildRequest};
 
@@ -85,12 +84,8 @@ pub(crate) async fn upload_sources(
     Path(group): Path<String>,
     body: axum::body::Body,
 ) -> Reply<UploadResponse> {
-    let level = inspect(&node, |node_state, _| node_state.cluster().level()).await?.0;
     let (node, group) = (&node, &group);
     let forward = move |frame| async move {
-        if level < Level::SEVENTH {
-            return Err(ApiError::unknown("a mesh below level 7 takes sources only in calls"));
-        }
         let response = forward_call(node, group, frame).await?.frame();
         let response: Result<_, CommandError> =
             codec::decode(&response).map_err(ApiError::refused)?;
@@ -113,11 +108,8 @@ async fn forward_call(
     let response = response.ok_or_else(|| {
         ApiError::busy(format!("the server that builds for {group} does not answer"))
     })?;
-    let (builder_applied, response): (LogIndex, BuildMessage) = serde_json::from_slice(&response)
-        .map_err(|_| {
-        ApiError::refused(format!("the server that builds for {group} has an older baton"))
-            .suggest(": ", Fix::upgrade())
-    })?;
+    let (builder_applied, response): (LogIndex, BuildMessage) =
+        serde_json::from_slice(&response).map_err(ApiError::refused)?;
     // The response may name a new release, which the client then deploys through this server.
     let mut local_applied = node.applied.clone();
     let _ = tokio::time::timeout(

@@ -10,7 +10,6 @@ use baton_api::fix::Fix;
 use baton_api::wait::{require, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_base::level::Level;
 use baton_protocol::node::{Operation, OperationError};
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::event::CommandRejection;
@@ -74,9 +73,8 @@ pub(crate) async fn replace(
         let mut replacement =
             cluster.build_replacement((&document, replaces), |_| time_zone, person)?;
         replacement.checks_certificates = checks_certificates;
-        let commands = cluster.commands_for(&replacement)?;
         if !(dry_run && without_key) {
-            commands.iter().try_for_each(|command| node_state.check_may_submit(command))?;
+            node_state.check_may_submit(&replacement.clone().into())?;
         }
         cluster.check_change(&replacement)?;
         // An unreachable server must not delay a change that affects only the policy.
@@ -97,16 +95,10 @@ pub(crate) async fn replace(
             .chain(&replacement.definition.servers | &replacement.definition.balancers)
             .filter(|_| needs_preflight)
             .collect_set();
-        // An older baton never responds to this query.
-        let retry_timeout = if cluster.level() >= Level::SIXTH && !is_policy_only {
-            RELOAD_TIMEOUT
-        } else {
-            Duration::ZERO
-        };
-        Ok((replacement, commands, servers, retry_timeout))
+        let retry_timeout = if is_policy_only { Duration::ZERO } else { RELOAD_TIMEOUT };
+        Ok((replacement, servers, retry_timeout))
     });
-    let (replacement, commands, servers, retry_timeout) =
-        validation.await?.0.map_err(to_api_error)?;
+    let (replacement, servers, retry_timeout) = validation.await?.0.map_err(to_api_error)?;
     let responses = DefinitionPreflightQuery {
         group: replacement.group.clone(),
         definition: replacement.definition.clone(),
@@ -114,6 +106,7 @@ pub(crate) async fn replace(
     .send_to(&node, servers, retry_timeout)
     .await;
     let (name, policy) = (replacement.group.clone(), replacement.policy.clone());
+    let command = Box::new(replacement.clone().into());
     let has_balancers = !replacement.definition.balancers.is_empty();
     let mut preview =
         inspect(&node, move |node_state, _| node_state.cluster().preview(&replacement, &responses))
@@ -128,9 +121,8 @@ pub(crate) async fn replace(
         preview.warnings.extend(blockers.unwrap_or_default());
     } else if let Some(refusal) = preview.unlike_refusal(&name).filter(|_| !as_is) {
         return Err(OperationError::Refused(refusal).into());
-    }
-    for command in if dry_run { Vec::new() } else { commands } {
-        let Json(_) = submit(&node, Operation::EditGroup(Box::new(command))).await?;
+    } else {
+        let Json(_) = submit(&node, Operation::EditGroup(command)).await?;
     }
     Ok(Json(preview))
 }

@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::maintenance::MaintenanceKind;
 
 use super::{Body, MonitorExtractor, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::monitor::overview;
@@ -80,7 +79,7 @@ pub(crate) async fn maintain(
     Body(body): Body<MaintenanceRequest>,
 ) -> Reply<Accepted> {
     let MaintenanceRequest { node: server, work, kind, reboots, person } = body;
-    let kind = MaintenanceKind::resolve(kind, &work);
+    let kind = kind.unwrap_or_default();
     submit(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
 }
 

@@ -4,11 +4,9 @@ use crate::monitor::query::NodeQuery;
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{GroupName, PermitId, RolloutId};
-use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::repeated_command::RepeatAction;
 use baton_rollout::cluster::rollback::RollbackLimits;
 use baton_rollout::coordinator::deploy_queue::QueueTicket;
 
@@ -140,37 +138,11 @@ pub(crate) async fn deploy(
         release,
         direction,
         expected_last_rollout: after,
-        person: person.clone(),
+        person,
         skips_guard,
         allow_downtime,
     };
-    match start_rollout(&node, &group, deploy.clone()).await {
-        Err(conflict) if conflict.kind == ApiErrorKind::Conflict => {
-            // Below level 6, the log rejects a repeated deployment. This node has applied that
-            // rejection, so its state is current.
-            let is_below_level_six = |node_state: &baton_protocol::node::Node| {
-                node_state.cluster().level() < Level::SIXTH
-            };
-            let repetition = inspect(&node, move |node_state, _| {
-                node_state.repeat_action(deploy).filter(|_| is_below_level_six(node_state))
-            });
-            let id = match repetition.await?.0.ok_or(conflict)? {
-                RepeatAction::Follow(id) => id,
-                RepeatAction::Retry(id) => {
-                    // This is rejected if a task has failed. The reason of the pause then says what
-                    // to do.
-                    let _ = submit(
-                        &node,
-                        Operation::Steer { group, operation: RolloutOperation::Resume, person },
-                    )
-                    .await;
-                    id
-                }
-            };
-            Ok(Json(Accepted { rollout: Some(id.to_string()), ..Accepted::default() }))
-        }
-        response => response,
-    }
+    start_rollout(&node, &group, deploy).await
 }
 
 /// Submits a rollout. The command names the group's generation, so it fails if a new server becomes

@@ -190,7 +190,7 @@ async fn submit_change(
             }
             let id = settings.undo_target().ok_or_else(|| {
                 ApiError::refused(format!(
-                    "{name} has no change to undo: baton keeps the values from before the last one, with the features of baton 0.5 (level 5), and for one undo"
+                    "{name} has no change to undo: baton keeps the values from before the last one, for one undo"
                 ))
             })?;
             let changed_names =

@@ -2,7 +2,6 @@
 //! authorized keys.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ use libp2p::tls;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::legacy_upload::UploadDir;
 use super::routes::{self, KeyLimits, RemoteClient};
 use crate::driver::NodeHandle;
 use baton_host::connection::{TlsStream, accept, tls_config};
@@ -45,8 +43,6 @@ pub enum RemoteListenerError {
     Listen { address: SocketAddr, cause: std::io::Error },
     #[error("cannot make a TLS certificate: {0}")]
     Certificate(String),
-    #[error("cannot use the directory for uploads: {0}")]
-    Uploads(std::io::Error),
 }
 
 /// State that all connections share.
@@ -76,18 +72,15 @@ impl Drop for ConnectionSlot<'_> {
 pub async fn serve(
     address: SocketAddr,
     seed: [u8; 32],
-    data_dir: &Path,
     node: NodeHandle,
 ) -> Result<impl Future<Output = ()> + use<>, RemoteListenerError> {
-    let uploads = UploadDir::open(data_dir.join(baton_upload::cache::RELEASE_UPLOADS_DIR))
-        .map_err(RemoteListenerError::Uploads)?;
     let tls = tls_config(seed).map_err(RemoteListenerError::Certificate)?;
     let bind_result = TcpListener::bind(address).await;
     let tcp_listener =
         bind_result.map_err(|cause| RemoteListenerError::Listen { address, cause })?;
-    let no_match_message = "a key from outside the mesh can only deploy, and finish that work; run other commands on a server";
-    let router =
-        routes::all().into_router(node.clone(), no_match_message).layer(Extension(uploads));
+    let no_match_message = "a key from outside the mesh can only deploy, and finish that work; run other commands on a server. \
+                            If this is a deployment by baton 0.6 or older, upgrade baton on this machine";
+    let router = routes::all().into_router(node.clone(), no_match_message);
     let router = router.layer(Extension(KeyLimits::default()));
     let (unauthorized, keys) =
         (ConnectionLimiter::new(UNAUTHORIZED_CONNECTIONS_MAX), Mutex::default());

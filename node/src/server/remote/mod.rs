@@ -7,7 +7,6 @@
 //! that every server can verify it, not only this one.
 
 mod key_locks;
-mod legacy_upload;
 mod listener;
 mod permission_handlers;
 mod routes;

@@ -13,7 +13,7 @@ use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 use baton_rollout::coordinator::deploy_queue::QueueTicket;
 
 use super::key_locks::KeyLocks;
-use super::{legacy_upload, permission_handlers, upload};
+use super::{permission_handlers, upload};
 use crate::driver::NodeHandle;
 use crate::server::endpoints::RecordingRouter;
 use crate::server::handlers::plans::{Change, build_plan, enforce_checks};
@@ -53,8 +53,6 @@ pub(super) fn all() -> RecordingRouter<NodeHandle> {
     RecordingRouter::new()
         .add(routes::member(), membership_proof)
         .add(routes::upload(), upload::receive)
-        .add(routes::legacy_offer(), legacy_upload::offer)
-        .add(routes::legacy_upload(), legacy_upload::receive)
         .add(routes::plan_from_outside(), plan)
         .add(routes::draft(), draft)
         .add(routes::order_from_outside(), submit_signed)

@@ -68,7 +68,7 @@ async fn handle_request(
 
 /// Checks that the key may still release this service. Returns the equivalent release that the mesh
 /// has, and whether its files are identical.
-pub(super) async fn check_release(
+async fn check_release(
     node: &NodeHandle,
     client: RemoteClient,
     file: &ReleaseFile,
@@ -127,7 +127,7 @@ async fn seed(
 }
 
 /// Returns the request to import a release that is signed already.
-pub(super) fn release_file_seed(source: std::path::PathBuf) -> SeedSpec {
+fn release_file_seed(source: std::path::PathBuf) -> SeedSpec {
     SeedSpec {
         source,
         service: None,

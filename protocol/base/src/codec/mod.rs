@@ -28,7 +28,9 @@ pub enum DecodeError {
     #[error("empty frame")]
     Empty,
     /// The frame was written in another format version.
-    #[error("format version {found}, {}", version_hint(*.readable))]
+    #[error(
+        "format version {found}, but this baton reads up to version {readable}: a newer baton has written it, or it is damaged"
+    )]
     Version {
         /// Version byte that was read.
         found: u8,
@@ -47,17 +49,6 @@ pub enum DecodeError {
     Malformed(String),
     #[error("{0} bytes left over after the value")]
     Trailing(usize),
-}
-
-fn version_hint(readable: Level) -> String {
-    match readable {
-        // The audit log of the lowest level may quote this message, and must be the same on every
-        // node.
-        Level::LOWEST => "but this baton reads only version 1".to_owned(),
-        level => format!(
-            "but this baton reads up to version {level}: a newer baton has written it, or it is damaged"
-        ),
-    }
 }
 
 /// Encodes `value` as a frame of the lowest level that can carry it.
@@ -153,8 +144,7 @@ pub fn without_fields_above<T: Serialize + DeserializeOwned>(level: Level, value
 /// Maximum size of a snapshot or manifest, in bytes.
 const LARGE_FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Falls back to decoding `frame` in format 1 if decoding it in the current format has failed. A
-/// mesh of the lowest level has no such frames.
+/// Falls back to decoding `frame` in format 1 if decoding it in the current format has failed.
 ///
 /// # Errors
 /// The frame is in neither format. The error is the one from the current format.
@@ -165,10 +155,7 @@ pub fn or_format_v1<V1, Current>(
 where
     V1: DeserializeOwned + Into<Current>,
 {
-    current_result.or_else(|error| {
-        let v1_value = (readable_level() >= Level::THIRD).then(|| decode_large::<V1>(frame).ok());
-        v1_value.flatten().map(Into::into).ok_or(error)
-    })
+    current_result.or_else(|error| decode_large::<V1>(frame).map(Into::into).or(Err(error)))
 }
 
 #[cfg(test)]
@@ -179,9 +166,9 @@ mod tests {
     fn fields_above_a_level_are_dropped_at_any_depth() {
         #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
         struct Report(u8, #[serde(with = "Field::<5>")] u8, #[serde(with = "Field::<7>")] u8);
-        let lowered = without_fields_above(Level::SIXTH, vec![Report(1, 2, 3)]);
+        let lowered = without_fields_above(Level(6), vec![Report(1, 2, 3)]);
         assert_eq!(lowered, [Report(1, 2, 0)]);
-        assert_eq!(Level::for_frame(&encode(&lowered)), Level::FIFTH);
+        assert_eq!(Level::for_frame(&encode(&lowered)), Level(5));
         assert_eq!(without_fields_above(Level::HIGHEST, Report(1, 2, 3)), Report(1, 2, 3));
     }
 
@@ -232,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_version_byte_that_the_value_does_not_need_is_refused() {
-        let raised = encode_with_min_level(Level::THIRD, &7u64);
+        let raised = encode_with_min_level(Level(3), &7u64);
         assert!(matches!(decode::<u64>(&raised), Err(DecodeError::Malformed(_))));
         assert_eq!(decode_with_min_level::<u64>(&raised), Ok(7));
     }

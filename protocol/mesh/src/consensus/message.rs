@@ -53,7 +53,6 @@ pub struct SnapshotMeta {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MessageBody {
     Append {
-        #[serde(rename = "previous")]
         previous_entry: LogPosition,
         commit: u64,
         entries: Vec<LogEntry>,
@@ -69,17 +68,14 @@ pub(super) enum MessageBody {
     },
     RequestVote {
         /// Whether this is a Raft pre-vote, which does not change any term.
-        #[serde(rename = "trial")]
         pre_vote: bool,
         /// Whether the election results from a leadership transfer.
         transfer: bool,
-        #[serde(rename = "last")]
         last_entry: LogPosition,
         commit: LogPosition,
     },
     Vote {
         /// Whether this responds to a Raft pre-vote.
-        #[serde(rename = "trial")]
         pre_vote: bool,
         granted: bool,
         commit: LogPosition,

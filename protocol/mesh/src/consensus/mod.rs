@@ -26,6 +26,7 @@ mod ready;
 mod removed_voter;
 mod snapshot;
 mod storage;
+mod stored_log;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ pub use event::{
 };
 pub use message::{SnapshotMeta, VoterMessage, VoterPromise};
 pub use removed_voter::RemovedVoter;
+pub use stored_log::StoredLog;
 pub use takeover::TakeoverStart;
 pub use voter::Voter;
 pub use voter_set::{VoterChangeError, VoterSet};

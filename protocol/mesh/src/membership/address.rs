@@ -1,13 +1,24 @@
 //! Network address of a node.
 
-use core::fmt;
 use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 /// Address of the form `host:port`, where the host is a name, an IPv4 address, or an IPv6 address
 /// in brackets.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Into,
+)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeAddress(String);
 
@@ -52,18 +63,6 @@ impl TryFrom<String> for NodeAddress {
 
     fn try_from(text: String) -> Result<Self, AddressError> {
         text.parse()
-    }
-}
-
-impl From<NodeAddress> for String {
-    fn from(address: NodeAddress) -> Self {
-        address.0
-    }
-}
-
-impl fmt::Display for NodeAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -23,7 +23,7 @@ impl Swarm {
     ) {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         object.record_chunks(from, chunks, wire_bytes);
-        // An honest sender stays within one block, unless it has another unit than this node.
+        // An honest sender stays within one block.
         let mut blocks =
             Vec::from_iter(chunks.iter().filter_map(|chunk| object.blocks.block_of(chunk)));
         blocks.dedup();

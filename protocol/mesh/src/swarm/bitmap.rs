@@ -23,8 +23,9 @@ pub enum BitmapError {
 }
 
 /// Set of numbers below [`len`](Bitmap::len). A decoded set has at most [`CHUNKS_MAX`] bits.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(try_from = "PackedBitmap", into = "PackedBitmap")]
+#[debug("{ones}/{len}")]
 pub struct Bitmap {
     len: u32,
     ones: u32,
@@ -119,12 +120,6 @@ impl Bitmap {
             core::iter::successors(Some(word).filter(|&word| word != 0), clear_lowest_bit)
                 .map(move |remaining_bits| word_index * WORD_BITS + remaining_bits.trailing_zeros())
         })
-    }
-}
-
-impl core::fmt::Debug for Bitmap {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "{}/{}", self.ones, self.len)
     }
 }
 

@@ -7,23 +7,12 @@
 use core::ops::Range;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::Bitmap;
 use crate::chunk::{ChunkRef, ChunkSet};
 
 /// Maximum size of a block with several chunks. Most chunks of a large file stay alone, so data
 /// that does not compress spreads in steps as small as its chunks.
 const BLOCK_BYTES_MAX: u32 = 128 * 1024;
-
-/// What the indexes in a swarm's messages count. Nodes with different units ignore each other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TransferUnit {
-    /// Each chunk is a block of its own, and travels plain. Meshes below level 7 use this.
-    #[default]
-    Chunk,
-    Block,
-}
 
 /// The blocks of one object.
 #[derive(Debug)]
@@ -34,16 +23,12 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
-    pub fn new(chunks: Arc<[ChunkRef]>, unit: TransferUnit) -> Self {
-        let chunks_max = match unit {
-            TransferUnit::Chunk => 1,
-            TransferUnit::Block => ChunkSet::SPAN_MAX,
-        };
+    pub fn new(chunks: Arc<[ChunkRef]>) -> Self {
         let mut starts = Vec::<(u32, u32)>::new();
         for (index, chunk) in (0..).zip(chunks.iter()) {
             match starts.last_mut() {
                 Some((start, len))
-                    if index - *start < chunks_max
+                    if index - *start < ChunkSet::SPAN_MAX
                         && len.saturating_add(chunk.len) <= BLOCK_BYTES_MAX =>
                 {
                     *len += chunk.len;
@@ -108,9 +93,9 @@ impl Blocks {
 mod tests {
     use super::*;
 
-    fn ranges(lens: &[u32], unit: TransferUnit) -> Vec<Range<u32>> {
+    fn ranges(lens: &[u32]) -> Vec<Range<u32>> {
         let chunks = lens.iter().map(|&len| ChunkRef { len, ..ChunkRef::from_bytes(b"") });
-        let blocks = Blocks::new(chunks.collect(), unit);
+        let blocks = Blocks::new(chunks.collect());
         let ranges = Vec::from_iter((0..blocks.count()).map(|block| blocks.chunks_of(block)));
         for (block, range) in (0..).zip(ranges.clone()) {
             assert!(range.into_iter().all(|chunk| blocks.block_of(chunk) == Some(block)));
@@ -123,9 +108,8 @@ mod tests {
     #[test]
     fn division_into_blocks_is_stable() {
         let lens = [100, 65_436, 65_536, 1, 200_000, 70_000, 70_000, 5];
-        assert_eq!(ranges(&lens, TransferUnit::Block), [0..3, 3..4, 4..5, 5..6, 6..8]);
-        assert_eq!(ranges(&[1; 300], TransferUnit::Block), [0..128, 128..256, 256..300]);
-        assert_eq!(ranges(&[1; 3], TransferUnit::Chunk), [0..1, 1..2, 2..3]);
-        assert!(ranges(&[], TransferUnit::Block).is_empty());
+        assert_eq!(ranges(&lens), [0..3, 3..4, 4..5, 5..6, 6..8]);
+        assert_eq!(ranges(&[1; 300]), [0..128, 128..256, 256..300]);
+        assert!(ranges(&[]).is_empty());
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Bitmap, ObjectId, SwarmMessage, TransferUnit};
+use super::{Bitmap, ObjectId, SwarmMessage};
 use crate::chunk::{ChunkRef, ChunkSet};
 use baton_base::id::{NodeId, ReleaseId, ZoneName};
 
@@ -83,8 +83,6 @@ impl PatchPolicy {
 /// Whether an upload is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompressionPolicy {
-    /// The receiver may be too old to decode compressed bytes.
-    Off,
     /// The link is faster than the compressor. Bytes that are compressed already go as they are.
     ForwardOnly,
     On,
@@ -107,9 +105,6 @@ pub enum Input {
         /// Number of members, including this one.
         nodes: usize,
     },
-    /// The level of the mesh calls for this unit. A change starts all objects anew, with the chunks
-    /// that are here.
-    Unit(TransferUnit),
     /// A node became a neighbor and its control connection is open. For an existing neighbor,
     /// updates its zone.
     PeerUp { node: NodeId, zone: ZoneName },

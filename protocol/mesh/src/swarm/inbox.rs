@@ -29,9 +29,7 @@ impl Swarm {
             return;
         }
         match message {
-            // One of the two nodes has not applied the mesh's new level yet. When it does, it sends
-            // its interest again.
-            SwarmMessage::Interest { object, unit, .. } if unit != self.unit => {
+            SwarmMessage::Interest { object, unit: super::TransferUnit::Chunk, .. } => {
                 self.drop_view(now, object, from);
             }
             SwarmMessage::Interest {

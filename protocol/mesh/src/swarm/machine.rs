@@ -6,7 +6,6 @@
 use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use super::announce::{AnnounceTiming, Announcements};
 use super::bandwidth::{Bandwidth, Throttle};
@@ -17,7 +16,7 @@ use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::ObjectState;
 use super::peer_penalty::PeerPenalties;
 use super::uploads::Uploads;
-use super::{CHUNKS_MAX, ObjectId, SwarmMessage, TransferUnit};
+use super::{CHUNKS_MAX, ObjectId, SwarmMessage};
 use crate::compression::LinkMonitor;
 use crate::membership::FULL_MESH_MAX;
 use baton_base::assertion;
@@ -51,7 +50,6 @@ pub struct Swarm {
     pub(super) zone: ZoneName,
     pub(super) rng: Rng,
     pub(super) mesh_size: usize,
-    pub(super) unit: TransferUnit,
     pub(super) link_monitor: LinkMonitor,
     pub(super) link_speed: LinkSpeed,
     pub(super) neighbors: SwarmNeighbors,
@@ -80,7 +78,6 @@ impl Swarm {
             zone: config.zone,
             rng: Rng::new(config.seed),
             mesh_size: 0,
-            unit: TransferUnit::default(),
             link_monitor: LinkMonitor::default(),
             link_speed: LinkSpeed::new(),
             neighbors: BTreeMap::new(),
@@ -164,34 +161,13 @@ impl Swarm {
 
     fn start_object(&mut self, now: Instant, wanted_object: WantedObject) {
         let object_id = wanted_object.object;
-        let object =
-            ObjectState::new(now, wanted_object, self.unit, REFRESH_BACKOFF, &mut self.rng);
+        let object = ObjectState::new(now, wanted_object, REFRESH_BACKOFF, &mut self.rng);
         let interest = object.interest(object_id, true);
         self.objects.insert(object_id, object);
         self.objects_by_priority.push(object_id);
         self.sort_objects();
         for to in self.neighbors.keys().copied().collect::<Vec<_>>() {
             self.send(to, interest.clone());
-        }
-    }
-
-    fn set_unit(&mut self, now: Instant, unit: TransferUnit) {
-        if core::mem::replace(&mut self.unit, unit) == unit {
-            return;
-        }
-        for object_id in self.objects_by_priority.clone() {
-            let Some(object) = self.objects.get(&object_id) else { continue };
-            let progress = object.progress.clone();
-            let wanted_object = WantedObject {
-                object: object_id,
-                chunks: Arc::clone(&object.blocks.chunks),
-                have: object.chunks.clone(),
-                is_origin: object.is_origin,
-                priority: object.priority,
-            };
-            self.remove_object(now, object_id);
-            self.start_object(now, wanted_object);
-            self.objects.entry(object_id).and_modify(|object| object.progress = progress);
         }
     }
 
@@ -408,7 +384,6 @@ impl Machine for Swarm {
                 self.sort_objects();
             }
             Input::MeshSize { nodes } => self.mesh_size = nodes,
-            Input::Unit(unit) => self.set_unit(now, unit),
             Input::PeerUp { node, zone } => self.on_peer_up(now, node, zone),
             Input::PeerDown { node } => self.on_peer_down(now, node),
             Input::Message { from, message } => self.on_message(now, from, message),

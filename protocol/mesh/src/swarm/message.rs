@@ -4,7 +4,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Bitmap, TransferUnit};
+use super::Bitmap;
 use baton_base::codec::Field;
 use baton_base::id::ReleaseId;
 
@@ -13,6 +13,15 @@ use baton_base::id::ReleaseId;
 pub struct ObjectId {
     pub release: ReleaseId,
     pub part: ReleasePart,
+}
+
+/// What the indexes in a swarm's messages count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransferUnit {
+    /// A daemon of the previous release says this until it has its mesh's state. It is ignored.
+    #[default]
+    Chunk,
+    Block,
 }
 
 /// The two objects that make up a release.
@@ -49,10 +58,8 @@ pub enum SwarmMessage {
         have: Bitmap,
         /// Whether the object was seeded on the sender. The receiver must forward chunks that an
         /// origin pushes to it. `have` stays empty until the origin has sent each chunk once.
-        #[serde(rename = "origin")]
         is_origin: bool,
         /// Whether the sender requests the receiver's `Interest` in response.
-        #[serde(rename = "answer")]
         wants_response: bool,
         /// How the sender divides the object into the blocks that its other messages name.
         #[serde(with = "Field::<7>")]

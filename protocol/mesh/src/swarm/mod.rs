@@ -67,13 +67,12 @@ mod zones;
 pub use announce::AnnounceTiming;
 pub use bandwidth::{Bandwidth, Rate, RateError};
 pub use bitmap::{Bitmap, BitmapError};
-pub use blocks::TransferUnit;
 pub use event::{
     CompressionPolicy, Input, Misbehavior, Output, PatchPolicy, TransferCommand, TransferEvent,
     TransferProgress, UploadPolicy, WantedObject,
 };
 pub use machine::{Swarm, SwarmConfig};
-pub use message::{ObjectId, ReleasePart, SwarmMessage};
+pub use message::{ObjectId, ReleasePart, SwarmMessage, TransferUnit};
 
 /// Maximum number of chunks in one object, so that its bitmap (128 KiB) fits well into a control
 /// frame. Enough for 64 GiB in chunks of 64 KiB; the chunker uses larger ones from 16 GiB on.

@@ -8,7 +8,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::blocks::{Blocks, TransferUnit};
+use super::blocks::Blocks;
 use super::event::{TransferProgress, WantedObject};
 use super::neighbor::smooth;
 use super::origin_hold_off::OriginHoldOff;
@@ -102,7 +102,6 @@ impl NeighborView {
 #[derive(Debug)]
 pub(super) struct ObjectState {
     pub blocks: Blocks,
-    unit: TransferUnit,
     /// Chunks that are here.
     pub chunks: Bitmap,
     /// Blocks whose chunks are all here.
@@ -137,13 +136,12 @@ impl ObjectState {
     pub fn new(
         now: Instant,
         wanted_object: WantedObject,
-        unit: TransferUnit,
         refresh_backoff: Backoff,
         rng: &mut Rng,
     ) -> Self {
         let WantedObject { chunks: list, have: chunks, is_origin, priority, .. } = wanted_object;
         let origin = is_origin && chunks.is_full();
-        let blocks = Blocks::new(list, unit);
+        let blocks = Blocks::new(list);
         let have = blocks.complete_in(&chunks);
         let progress = TransferProgress {
             have: chunks.count(),
@@ -167,7 +165,6 @@ impl ObjectState {
             refresh_at: now.after(refresh_backoff.delay()),
             refresh_backoff,
             blocks,
-            unit,
             chunks,
             have,
             is_origin: origin,
@@ -215,7 +212,8 @@ impl ObjectState {
     pub fn interest(&self, object: ObjectId, wants_response: bool) -> SwarmMessage {
         let empty_bitmap = || Bitmap::empty(self.chunks.len());
         let have = if self.revealed { self.chunks.clone() } else { empty_bitmap() };
-        let Self { is_origin, unit, refuses_patches, .. } = *self;
+        let Self { is_origin, refuses_patches, .. } = *self;
+        let unit = super::TransferUnit::Block;
         SwarmMessage::Interest { object, have, is_origin, wants_response, unit, refuses_patches }
     }
 

@@ -7,7 +7,7 @@
 use super::event::PatchPolicy;
 use super::machine::Swarm;
 use super::neighbor::SwarmNeighbor;
-use super::{ObjectId, SwarmMessage, TransferUnit};
+use super::{ObjectId, SwarmMessage};
 use crate::chunk::ChunkSet;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
@@ -15,8 +15,7 @@ use baton_base::mutant::{self, Mutant};
 impl Swarm {
     /// Returns whether this node makes patches for the updates that it seeds.
     pub fn prefers_patches(&self) -> bool {
-        self.unit == TransferUnit::Block
-            && (!self.link_speed.outruns_patches() || self.has_costly_links())
+        !self.link_speed.outruns_patches() || self.has_costly_links()
     }
 
     /// Returns whether bytes matter more than time, because they count against a limit or leave the
@@ -32,7 +31,7 @@ impl Swarm {
         to: NodeId,
         plain_bytes: u32,
     ) -> Option<PatchPolicy> {
-        let object = self.objects.get(&object_id).filter(|_| self.unit == TransferUnit::Block)?;
+        let object = self.objects.get(&object_id)?;
         let base = object.patch_base?;
         let base_view =
             self.objects.get(&ObjectId { release: base, ..object_id })?.views.get(&to)?;

@@ -15,7 +15,7 @@ use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::{FAILED_PUSHES_MAX, NeighborView, ObjectState};
 use super::seeding::FirstPass;
 use super::uploads::{SLOT_PARTS, UPLOADS_MAX, Uploads, slot_parts};
-use super::{ObjectId, ReleasePart, TransferUnit};
+use super::{ObjectId, ReleasePart};
 use crate::chunk::ChunkSet;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::NodeId;
@@ -107,9 +107,7 @@ impl Swarm {
     /// Chooses whether to compress an upload. Bytes that count against a limit or that leave the
     /// zone are always compressed, however fast the link is.
     fn compression_for(&self, now: Instant, to: NodeId) -> CompressionPolicy {
-        if self.unit == TransferUnit::Chunk {
-            CompressionPolicy::Off
-        } else if (self.link_monitor.should_compress(now) && !self.link_speed.outruns_compressor())
+        if (self.link_monitor.should_compress(now) && !self.link_speed.outruns_compressor())
             || self.bandwidth.upload.is_some()
             || self.neighbors.get(&to).is_some_and(SwarmNeighbor::is_costly)
         {

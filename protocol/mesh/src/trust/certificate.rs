@@ -20,7 +20,6 @@ pub struct TokenGrant {
     /// admission.
     pub expires: UnixTime,
     /// Maximum number of nodes that the token may admit.
-    #[serde(rename = "uses")]
     pub uses_max: u32,
     /// Role that the admitted nodes get.
     pub role: MemberRole,
@@ -87,11 +86,7 @@ pub enum MemberRole {
     Witness,
 }
 
-impl fmt::Display for MemberRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(MemberRole);
 
 /// Proof of a node's membership, by the chain root → token → node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

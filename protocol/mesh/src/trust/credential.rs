@@ -65,19 +65,26 @@ pub struct Rights {
 }
 
 /// Right of a key in the groups to which it deploys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Permission {
     /// List the rollouts, and abort or roll back one that the key has ordered.
+    #[display("rollback")]
     Rollback,
     /// Give the approval that such a rollout awaits.
+    #[display("promote")]
     Promote,
     /// Read the output of the service.
+    #[display("logs")]
     Logs,
     /// Let a server run the commands of a `[build]`, with the group's variables for builds.
+    #[display("build")]
     Build,
     /// Let a server build a Dockerfile, which its engine does as root.
+    #[display("dockerfile")]
     Dockerfile,
 }
 
@@ -397,18 +404,6 @@ impl<T: Ord + fmt::Display> fmt::Display for Scope<T> {
                 f.write_str(&names.join(", "))
             }
         }
-    }
-}
-
-impl fmt::Display for Permission {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Rollback => "rollback",
-            Self::Promote => "promote",
-            Self::Logs => "logs",
-            Self::Build => "build",
-            Self::Dockerfile => "dockerfile",
-        })
     }
 }
 

@@ -1,7 +1,5 @@
 //! Ed25519 keys, and signatures that are bound to a purpose.
 
-use core::fmt;
-
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 
 use crate::trust::signature_cache::CacheKey;
@@ -9,19 +7,14 @@ use crate::trust::signature_cache::CacheKey;
 use serde::{Deserialize, Serialize};
 
 /// Ed25519 signature.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[debug("Signature(..)")]
 pub struct Signature(
     #[serde(with = "serde_bytes")]
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<u8>"))]
     pub Vec<u8>,
 );
-
-impl fmt::Debug for Signature {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Signature(..)")
-    }
-}
 
 /// Purpose of a signature. Its prefix is signed too, so that a signature for one purpose is never
 /// valid for another.
@@ -88,7 +81,8 @@ impl SignaturePurpose {
 pub struct BadSignature;
 
 /// Ed25519 secret key. Its memory is wiped when it is dropped, and `Debug` does not show it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("SecretKey(..)")]
 pub struct SecretKey(SigningKey);
 
 impl SecretKey {
@@ -111,12 +105,6 @@ impl SecretKey {
     /// Returns the signature of `bytes` for one purpose.
     pub fn sign(&self, purpose: SignaturePurpose, bytes: &[u8]) -> Signature {
         Signature(self.0.sign(&purpose.message(bytes)).to_bytes().to_vec())
-    }
-}
-
-impl fmt::Debug for SecretKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretKey(..)")
     }
 }
 

@@ -28,10 +28,8 @@ pub struct Takeover {
     pub voter: NodeId,
     /// Log index at which the voter continues. All servers with an older state trust only this
     /// voter.
-    #[serde(rename = "at")]
     pub start_index: LogIndex,
     /// Servers that an admin has declared to be off. They are removed from the mesh.
-    #[serde(rename = "lost")]
     pub lost_servers: BTreeSet<NodeId>,
 }
 

@@ -325,7 +325,7 @@ fn names_that_differ_only_in_case_need_level_4() {
         baton_base::level::Level::for_frame(&frame)
     };
     assert!(
-        level(["2621A", "2621a"]) == baton_base::level::Level::FOURTH
-            && level(["a", "b"]) < baton_base::level::Level::FOURTH
+        level(["2621A", "2621a"]) == baton_base::level::Level(4)
+            && level(["a", "b"]) < baton_base::level::Level(4)
     );
 }

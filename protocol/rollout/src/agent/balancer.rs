@@ -40,7 +40,6 @@ pub struct BalancerReading {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendServer {
     /// Whether the balancer sends new requests.
-    #[serde(rename = "sends")]
     pub gets_requests: bool,
     /// Whether the balancer still sends requests from clients that a cookie pins to the server. A
     /// weight of 0 does not stop those.
@@ -55,7 +54,6 @@ pub struct BackendServer {
     /// State as the balancer names it, such as `UP` or `MAINT`.
     pub state: String,
     /// Connection from the balancer to the node's agent-check.
-    #[serde(rename = "agent")]
     pub agent_check: AgentCheckState,
     /// Requests since the balancer loaded its configuration; `None` if it only forwards TCP and
     /// sees no responses.
@@ -65,19 +63,19 @@ pub struct BackendServer {
     #[serde(with = "Field::<4>")]
     pub has_http_check: bool,
     /// Requests that the balancer is still receiving, and that it can pass on to no other server.
-    #[serde(rename = "waiting", with = "Field::<4>")]
+    #[serde(with = "Field::<4>")]
     pub waiting_requests: u32,
     /// Address to which the balancer sends, if the balancer reports it.
     #[serde(with = "Field::<5>")]
     pub address: Option<SocketAddr>,
-    /// Paths that failed most often. Only version 0.5 reports them; later versions use `routes`.
+    /// Always empty. It keeps its place in the encoding.
     #[serde(with = "Field::<5>")]
     pub failing_paths: Vec<(String, u32)>,
     /// Requests that finished since the previous reading; `None` if the balancer reports no paths.
     #[serde(with = "Field::<6>")]
     pub routes: Option<Vec<RouteCount>>,
     /// Requests that have waited for seconds without a response; `None` if unknown.
-    #[serde(rename = "stalled", with = "Field::<6>")]
+    #[serde(with = "Field::<6>")]
     pub stalled_requests: Option<u32>,
 }
 
@@ -172,7 +170,6 @@ pub struct TrafficUpdate {
     /// later than the last one it had seen when it instructed its balancers.
     pub round: Round,
     /// Worst agent-check connection of the balancers that send.
-    #[serde(rename = "agent")]
     pub agent_check: AgentCheckState,
 }
 

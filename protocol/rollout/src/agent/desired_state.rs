@@ -151,12 +151,11 @@ impl DesiredState {
             }),
             last_rollout: group.last_rollout(),
             min_healthy: cluster.min_healthy(group),
-            is_rollback: cluster.uses_rollback_rule(group),
-            shares_failures: cluster.level() >= Level::FOURTH && group.members.len() > 1,
+            is_rollback: group.is_rolling_back(),
+            shares_failures: group.members.len() > 1,
             is_last_server: is_last_server(cluster, group, node),
             is_joining: cluster.is_joining(group, node),
-            is_first_release: cluster.level() >= Level::SEVENTH
-                && group.stable.is_none()
+            is_first_release: group.stable.is_none()
                 && member.state == MemberState::New
                 && !group.has_activation(),
             attempt: group.active_rollout().map(|active| (active.id, active.resume_count)),
@@ -165,8 +164,7 @@ impl DesiredState {
             has_external_balancer: group.external_balancer().is_some(),
             is_retry: group.is_retrying(),
             may_be_down: group.policy.max_unavailable.allow_downtime
-                || (group.has_downtime_consent(cluster.level())
-                    && group.counted_members().count() == 1),
+                || (group.has_downtime_consent() && group.counted_members().count() == 1),
             has_hooks: false,
             has_activation: false,
             mixes_files: group.members.len() > 1
@@ -227,8 +225,7 @@ fn is_last_server(cluster: &ClusterState, group: &Group, node: NodeId) -> bool {
                 .permits_of(*other)
                 .any(|permit| permit.maintenance().is_some() && permit.has_begun())
     };
-    cluster.level() >= Level::FOURTH
-        && group.present_members().any(|present| present == node)
+    group.present_members().any(|present| present == node)
         && !group.members.iter().any(may_serve)
         && !mutant::active(Mutant::LastServerLeaves)
 }
@@ -243,7 +240,7 @@ fn visit_rule(cluster: &ClusterState, group: &Group, permit_held: Option<&Permit
         .next_back()
         .filter(|rollout| permit_held.is_some() || !rollout.phase.is_over());
     match rollout {
-        _ if cluster.level() < Level::FIFTH || cluster.is_trusted_rollback(group) => VisitRule::Off,
+        _ if cluster.is_trusted_rollback(group) => VisitRule::Off,
         // A page request would reach the database that an admin is working on.
         _ if group.maintenance().is_some() => VisitRule::Off,
         Some(it)

@@ -3,7 +3,6 @@
 //! A gate is a check that a stage of a rollout must pass before the rollout continues. A node
 //! measures each gate that it knows repeatedly, for as long as a rollout waits for it.
 
-use core::fmt;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,17 +33,20 @@ pub struct GateMeasurement {
     pub number: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum GateResult {
+    #[display("passed: {finding}")]
     Passed {
         /// Description of what was found.
         finding: String,
     },
+    #[display("failed: {finding}")]
     Failed {
         /// Description of what was found.
         finding: String,
     },
     /// Nothing was found that speaks for or against the release.
+    #[display("inconclusive: {reason}")]
     Inconclusive { reason: String },
 }
 
@@ -56,16 +58,6 @@ impl GateResult {
             Self::Passed { finding } => Self::Passed { finding: shorten(finding) },
             Self::Failed { finding } => Self::Failed { finding: shorten(finding) },
             Self::Inconclusive { reason } => Self::Inconclusive { reason: shorten(reason) },
-        }
-    }
-}
-
-impl fmt::Display for GateResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Passed { finding } => write!(f, "passed: {finding}"),
-            Self::Failed { finding } => write!(f, "failed: {finding}"),
-            Self::Inconclusive { reason } => write!(f, "inconclusive: {reason}"),
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct Journal {
     pub weight: Weight,
     /// HTTP status of the front page before the step under the last permit, if baton requested the
     /// page and it worked.
-    #[serde(rename = "old_front_page", with = "Field::<5>")]
+    #[serde(with = "Field::<5>")]
     pub old_front_page_status: Option<u16>,
 }
 

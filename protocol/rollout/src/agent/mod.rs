@@ -374,7 +374,7 @@ impl Agent {
                 .collect_map(),
         };
         // The leader may run an older baton, and would hang up on a report with newer fields.
-        codec::without_fields_above(self.desired.level.max(Level::THIRD), report)
+        codec::without_fields_above(self.desired.level.max(Level::PREVIOUS), report)
     }
 
     pub fn config_warnings(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {
@@ -464,9 +464,7 @@ impl Agent {
         if self.confirmed_incarnation().is_some() {
             self.jobs.advance(now, |release| self.release_manager.is_startable(release));
         }
-        if self.desired.level >= Level::FIFTH {
-            self.jobs.report_killed(now, &self.desired.interrupted_runs);
-        }
+        self.jobs.report_killed(now, &self.desired.interrupted_runs);
         while let Some(output) = self.jobs.poll_output() {
             self.outputs.push_back(match output {
                 JobOutput::Act(action) => Output::Job(action),

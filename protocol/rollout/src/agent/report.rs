@@ -35,13 +35,11 @@ pub struct HealthReport {
     /// Releases that are being fetched, with the share on disk, in thousandths.
     pub fetching: BTreeMap<ReleaseId, u16>,
     /// Errors of releases whose last transfer attempt failed.
-    #[serde(rename = "troubles")]
     pub fetch_errors: BTreeMap<ReleaseId, String>,
     /// Status of the node's service in each of its groups.
     pub services: BTreeMap<GroupName, ServiceReport>,
     /// Open maintenance permit under which all services of the node are out of use, so that the
     /// work may begin.
-    #[serde(rename = "out_under")]
     pub withdrawn_under: Option<PermitId>,
     /// Latest reading of the local balancer, for each group that the node watches.
     pub balancers: BTreeMap<GroupName, BalancerReading>,
@@ -52,7 +50,7 @@ pub struct HealthReport {
     #[serde(with = "Field::<4>")]
     pub awaits_disk: BTreeSet<ReleaseId>,
     /// Warnings about the configuration of the local balancer.
-    #[serde(rename = "remarks", with = "Field::<5>")]
+    #[serde(with = "Field::<5>")]
     pub config_warnings: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
     /// The local balancer's site for each group that it reaches by HTTP.
     #[serde(with = "Field::<5>")]
@@ -65,10 +63,10 @@ pub struct HealthReport {
     #[serde(with = "Field::<6>")]
     pub site_visits: BTreeMap<GroupName, SiteVisitResult>,
     /// Worker limits that this node has fully applied: no worker that they forbid still runs.
-    #[serde(rename = "workers", with = "Field::<6>")]
+    #[serde(with = "Field::<6>")]
     pub worker_limits: WorkerLimitsByGroup,
     /// Sites that this balancer has closed, each with its maintenance.
-    #[serde(rename = "closures", with = "Field::<6>")]
+    #[serde(with = "Field::<6>")]
     pub site_closures: BTreeMap<GroupName, ClosureReport>,
     /// Members from which nothing arrives at this node.
     #[serde(with = "Field::<7>")]
@@ -148,7 +146,6 @@ pub struct ServiceReport {
     /// Second instance, in the other slot.
     pub spare: Option<SpareReport>,
     /// Set if there is too little memory for a second instance.
-    #[serde(rename = "shortage")]
     pub memory_shortage: Option<MemoryShortage>,
     /// Reason why a worker of the service does not run.
     pub worker_failure: Option<String>,
@@ -156,7 +153,7 @@ pub struct ServiceReport {
     /// step.
     pub assets: Option<(ReleaseId, Result<(), String>)>,
     /// Kind of the failure, if the service is meant to run and does not pass its probe.
-    #[serde(rename = "failing", with = "Field::<4>")]
+    #[serde(with = "Field::<4>")]
     pub failure_extent: Option<FailureExtent>,
     /// Crashes since the daemon has started.
     #[serde(with = "Field::<4>")]
@@ -168,7 +165,7 @@ pub struct ServiceReport {
     #[serde(with = "Field::<4>")]
     pub notes: Option<(RolloutId, Vec<String>)>,
     /// Whether a `baton unadopt` has been interrupted.
-    #[serde(rename = "is_half_given_back", with = "Field::<4>")]
+    #[serde(with = "Field::<4>")]
     pub is_unadopt_interrupted: bool,
     #[serde(with = "Field::<4>")]
     pub files: FilesReport,

@@ -1,6 +1,5 @@
 //! Counts of the requests that a balancer has sent to a service.
 
-use core::fmt;
 use core::iter::Sum;
 use core::ops::{Add, AddAssign};
 
@@ -15,8 +14,11 @@ const SLOW_THRESHOLD_MS: u64 = 1_000;
 const STEPS_PER_DOUBLING: f64 = 16.0;
 
 /// Numbers of requests that have ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display,
+)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[display("{failed} of {}", self.total())]
 pub struct RequestCount {
     /// Requests that were answered with a status below 500.
     pub served: u64,
@@ -127,12 +129,5 @@ impl AddAssign for RequestCount {
 impl Sum for RequestCount {
     fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
         counts.fold(Self::default(), Add::add)
-    }
-}
-
-/// Writes "3 of 120", for a sentence about failed requests.
-impl fmt::Display for RequestCount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {}", self.failed, self.total())
     }
 }

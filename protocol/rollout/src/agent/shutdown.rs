@@ -9,7 +9,6 @@
 //! down in any case. So each step has a time limit. The driver carries out [`ShutdownDrain::step`],
 //! and passes the result to [`ShutdownDrain::handle`].
 
-use core::fmt;
 use core::time::Duration;
 
 use baton_base::mutant::{self, Mutant};
@@ -59,21 +58,14 @@ pub enum Input {
 }
 
 /// A wait that timed out, with its time limit. The driver logs it as a warning.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum ShutdownTimeout {
     /// The hook still runs.
+    #[display("the hook before_drain has not ended within {_0:?}")]
     Hook(Duration),
     /// Some requests are still unanswered.
+    #[display("requests are not answered within {_0:?}")]
     Requests(Duration),
-}
-
-impl fmt::Display for ShutdownTimeout {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Hook(limit) => write!(f, "the hook before_drain has not ended within {limit:?}"),
-            Self::Requests(limit) => write!(f, "requests are not answered within {limit:?}"),
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

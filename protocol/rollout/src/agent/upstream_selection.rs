@@ -22,8 +22,7 @@ const FAILURES_MAX: u32 = 3;
 /// Its drain waits that long.
 pub const FILES_LINGER_DURATION: Duration = Duration::from_secs(3);
 
-/// Suffix of an agent check query that requests the release in a second line of the response. An
-/// agent of baton 0.5 does not respond to such a query.
+/// Suffix of an agent check query that requests the release in a second line of the response.
 pub const RELEASE_QUERY_SUFFIX: &str = " release";
 
 /// Result of one query to the agent of a server.

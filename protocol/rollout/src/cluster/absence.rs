@@ -140,7 +140,6 @@ mod tests {
     fn absence_is_limited_to_a_third_but_always_allowed_for_one_server() {
         for (servers, most) in [(2, 1), (5, 1), (6, 2), (9, 3)] {
             let mut mesh = TestCluster::new(servers, "1");
-            mesh.raise_level();
             let absent = (1..=servers).filter(|number| set(&mut mesh, *number, true)).count();
             assert_eq!(absent, most, "of {servers}");
         }
@@ -149,7 +148,6 @@ mod tests {
     #[test]
     fn returning_server_lets_another_become_absent() {
         let mut mesh = TestCluster::new(3, "1");
-        mesh.raise_level();
         assert!(set(&mut mesh, 2, true) && !set(&mut mesh, 3, true) && !set(&mut mesh, 3, false));
         assert!(set(&mut mesh, 2, false) && set(&mut mesh, 3, true));
         assert_eq!(Vec::from_iter(mesh.cluster.groups()[&mesh.group].absent_members()), [node(3)]);

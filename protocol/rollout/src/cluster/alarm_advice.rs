@@ -5,28 +5,13 @@ use crate::cluster::group::Group;
 use crate::cluster::health::{Alarm, AlarmCause, AlarmKind, log_hint};
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::fix::Fix;
-use baton_base::id::{GroupName, LogIndex, ReleaseId};
+use baton_base::id::{GroupName, ReleaseId};
 use baton_base::text;
 
 /// Maximum length of the list of task names in a message.
 const NAMES_BYTES_MAX: usize = 300;
 
 impl Group {
-    /// Below level 7, the log has no cause, and only these two kinds tell anything about it.
-    fn likely_cause(&self, kind: AlarmKind) -> AlarmCause {
-        let is_suspect = |change: &Rollout| {
-            let has_crashed = |it| self.health.crashes_of(it, LogIndex::default()).next().is_some();
-            matches!(kind, AlarmKind::ErrorRise | AlarmKind::CrashLoop)
-                && self.active_rollout().is_none()
-                && (change.is_restart || !change.previous.is_some_and(has_crashed))
-        };
-        if self.last_change().is_some_and(is_suspect) {
-            AlarmCause::Deployment
-        } else {
-            AlarmCause::AllReleases
-        }
-    }
-
     /// Returns the last completed rollout that has replaced the release or the settings.
     pub fn last_change(&self) -> Option<&Rollout> {
         self.rollouts.iter().rfind(|rollout| {
@@ -87,7 +72,7 @@ impl ClusterState {
             true => Fix::manual(format!("{hint}: {}", log_hint(name, true))),
             false => Fix::logs(name).hint(hint),
         };
-        let (cause, fixes) = match alarm.cause.unwrap_or_else(|| group.likely_cause(*kind)) {
+        let (cause, fixes) = match alarm.cause.unwrap_or(AlarmCause::AllReleases) {
             _ if *kind == AlarmKind::SharedFailure => {
                 (None, vec![logs("check what they all depend on, such as the database")])
             }

@@ -28,7 +28,6 @@ const MINOR_ENTRIES_MAX: usize = AUDIT_ENTRIES / 2;
 /// Last entries of the audit log, and the hash over all entries since the mesh was founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditLog {
-    #[serde(rename = "head")]
     head_hash: [u8; 32],
     tail: VecDeque<Arc<AuditEntry>>,
 }
@@ -47,10 +46,8 @@ pub struct AuditEntry {
     /// Operator key that signed the command.
     pub key: Option<KeyName>,
     /// Description of the command.
-    #[serde(rename = "what")]
     pub description: String,
     /// Reason for the rejection, if the command was rejected.
-    #[serde(rename = "refused")]
     pub rejection: Option<String>,
     /// Hash over the previous entry's hash and the hash of the signed command.
     pub hash: [u8; 32],

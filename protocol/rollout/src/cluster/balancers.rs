@@ -252,14 +252,12 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::cluster::command::ClusterCommand;
-    use crate::cluster::level::LevelRaise;
     use crate::cluster::settings::SettingsCommand;
     use crate::cluster::settings::definition::{DefineGroup, GroupDefinition, GroupDomains};
     use crate::cluster::tests::{TestCluster, node};
     use crate::monitor::event::EventKind;
     use crate::monitor::observer::Observer;
     use baton_base::id::Incarnation;
-    use baton_base::level::Level;
 
     fn shop() -> Domain {
         "shop.example".parse().unwrap()
@@ -283,10 +281,7 @@ mod tests {
 
     fn mesh_with_balancer_on_n3() -> TestCluster {
         let mut mesh = TestCluster::new(3, "1");
-        mesh.submit_ok(
-            1,
-            ClusterCommand::RaiseLevel(LevelRaise { level: Level::FIFTH, person: None }),
-        );
+        mesh.skip_entry();
         mesh.submit_ok(1, define("web", 3));
         watch(&mut mesh);
         mesh

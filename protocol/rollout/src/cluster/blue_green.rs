@@ -18,7 +18,6 @@ use crate::cluster::policy::RolloutStrategy;
 use crate::cluster::rollout::Rollout;
 use crate::slot::Slot;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::time::UnixTime;
 
 /// Step of a blue-green rollout. A rollback repeats the last two, with the colors exchanged.
@@ -176,11 +175,10 @@ impl ClusterState {
         if self.pause_in_freeze(name, now)? {
             return Ok(Vec::new());
         }
-        let has_watch_period = self.level >= Level::FOURTH;
         let rollout = self.active_rollout_mut(name)?;
         rollout.switch = Some(SwitchStep::Overlapping);
         rollout.approved = false;
-        rollout.promoted &= !has_watch_period; // the approval of the switch must not end the watch after it
+        rollout.promoted = false; // the approval of the switch must not end the watch after it
         for (node, member) in self.group_mut(name)?.members_mut() {
             member.prepared = servers.contains(node);
             if member.prepared {

@@ -26,7 +26,6 @@ pub struct SignedBuildRequest {
     /// Request, in the format of the daemon's API.
     #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
-    #[serde(rename = "at")]
     signed_at: UnixTime,
     credential: SignedCredential,
     signature: Signature,

@@ -1,8 +1,6 @@
 //! Canaries: servers that try a new release on a share of the traffic, and the balancer weight that
 //! gives them this share.
 
-use core::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::event::CommandRejection;
@@ -12,7 +10,9 @@ use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::ReleaseId;
 
 /// Weight of a server in its balancers, as a percentage of its usual weight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 pub struct Weight(pub u8);
 
 impl Weight {
@@ -45,12 +45,6 @@ impl Weight {
 impl Default for Weight {
     fn default() -> Self {
         Self::FULL
-    }
-}
-
-impl fmt::Display for Weight {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

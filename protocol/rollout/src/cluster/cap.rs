@@ -26,7 +26,6 @@ use crate::cluster::permit::{Permit, PermitKind};
 use crate::cluster::rollback::RollbackRule;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
 /// Number of members of a set that may be out of service at once: a count, a percentage, or both.
@@ -80,19 +79,10 @@ pub enum CapError {
     /// Group with a single member, where any restart is downtime.
     #[error(
         "the group has one server, so an update means downtime. Behind nginx or HAProxy, a new release can start beside the old \
-         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime{}",
-        allow_once_hint()
+         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime. To allow \
+         it once, give that option to baton deploy or baton rollback"
     )]
     SingleServer,
-}
-
-/// Returns the hint on allowing downtime for one rollout. The audit log stores rejection messages,
-/// so the text at lower levels must not change.
-fn allow_once_hint() -> &'static str {
-    match baton_base::codec::readable_level() >= Level::SIXTH {
-        true => ". To allow it once, give that option to baton deploy or baton rollback",
-        false => "",
-    }
 }
 
 impl Cap {
@@ -238,18 +228,16 @@ impl CapRule<'_> {
 impl Group {
     /// Returns the cap for rollouts. A single server needs no consent to downtime if it runs two
     /// instances side by side, or if its admin's activation command reloads the service.
-    fn cap(&self, level: Level) -> Cap {
+    fn cap(&self) -> Cap {
         let cap = self.policy.max_unavailable;
         // Ignore servers that are not counted: no rollout reaches them, and a dead server cannot
         // report a second port.
         let keeps_serving = self.members.values().all(|member| {
             let is_out = matches!(member.state, MemberState::Quarantined | MemberState::Absent);
-            member.ports.side_by_side.is_some()
-                || member.has_activation
-                || (is_out && level >= Level::SIXTH)
+            member.ports.side_by_side.is_some() || member.has_activation || is_out
         });
         Cap {
-            allow_downtime: cap.allow_downtime || keeps_serving || self.has_downtime_consent(level),
+            allow_downtime: cap.allow_downtime || keeps_serving || self.has_downtime_consent(),
             ..cap
         }
     }
@@ -258,8 +246,8 @@ impl Group {
     ///
     /// # Errors
     /// The cap lets none of the current members go out of service.
-    pub fn limit(&self, level: Level) -> Result<u32, CapError> {
-        self.limit_of(self.cap(level), self.counted_members().count())
+    pub fn limit(&self) -> Result<u32, CapError> {
+        self.limit_of(self.cap(), self.counted_members().count())
     }
 
     /// Returns the limit for `members` members. If the cap is impossible only because some are
@@ -276,8 +264,8 @@ impl Group {
     /// # Errors
     /// The cap would let no member go out of service. A group whose only member is new is fine,
     /// because the first installation takes nothing down. The same holds for a switch of files.
-    pub fn planned_limit(&self, level: Level) -> Result<u32, CapError> {
-        let cap = self.cap(level);
+    pub fn planned_limit(&self) -> Result<u32, CapError> {
+        let cap = self.cap();
         let in_service = self.counted_members().count();
         match self.limit_of(cap, self.present_members().count()) {
             Err(CapError::SingleServer) if in_service == 0 || self.can_switch_files => Ok(1),
@@ -306,7 +294,7 @@ impl ClusterState {
     ) -> Result<CapRule<'a>, CapError> {
         match self.rollback_rule(group).filter(|_| is_for_rollout) {
             Some(rule) => Ok(CapRule::Rollback(rule)),
-            None => match group.limit(self.level) {
+            None => match group.limit() {
                 Err(CapError::SingleServer) if is_for_rollout && group.can_switch_files => {
                     Ok(CapRule::FileSwitchOnly)
                 }
@@ -317,11 +305,9 @@ impl ClusterState {
 
     /// Returns whether a permit for the group `permit_group` counts against the cap of the group
     /// `name`. `None` means maintenance, which takes down every service of the server. A permit for
-    /// another group does not affect this one, and counts only below level 4.
+    /// another group does not affect this one.
     pub fn counts_in(&self, permit_group: Option<&GroupName>, name: &GroupName) -> bool {
-        permit_group.is_none_or(|group| group == name)
-            || self.level < Level::FOURTH
-            || mutant::active(Mutant::GroupsCoupled)
+        permit_group.is_none_or(|group| group == name) || mutant::active(Mutant::GroupsCoupled)
     }
 
     /// Returns the groups whose caps a permit of `node` for `permit_group` must fit.

@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn only_a_completed_release_closes_paths_for_the_earlier_ones() {
-        let mut mesh = TestCluster::at_level_6(2);
+        let mut mesh = TestCluster::new(2, "1");
         mesh.complete();
         let earlier = mesh.new_release;
         let closing =

@@ -142,7 +142,6 @@ pub enum ClusterCommand {
         /// Index of the stage in the policy. A repeated `Promote` does not promote the next stage
         /// as well.
         stage: usize,
-        #[serde(rename = "order")]
         operation: RolloutOperation,
         person: String,
     },
@@ -186,11 +185,9 @@ pub enum ClusterCommand {
     Restart {
         group: GroupName,
         /// Group generation that the admin saw, for compare-and-set.
-        #[serde(rename = "expected")]
         expected_generation: Generation,
         person: String,
         /// Only member to restart; `None` for all.
-        #[serde(rename = "only")]
         only_node: Option<NodeId>,
     },
     /// Reports which settings a member has changed since its service was started. A restart applies
@@ -198,7 +195,6 @@ pub enum ClusterCommand {
     Outdated {
         group: GroupName,
         /// Names of the changed settings; `None` if there are none.
-        #[serde(rename = "changed")]
         changed_settings: Option<String>,
         /// Incarnation of the member. An earlier one may have had another configuration.
         incarnation: Incarnation,
@@ -233,7 +229,7 @@ pub enum ClusterCommand {
         person: String,
         /// Boot that the work ends, if the work is a reboot.
         ends_boot: Option<BootId>,
-        /// Kind of the work. `None` below level 3, where the kind is derived from `work`.
+        /// Kind of the work. Only a migrated log has `None`.
         #[serde(with = "Field::<3>")]
         kind: Option<MaintenanceKind>,
     },
@@ -384,12 +380,11 @@ pub struct NewRollout {
     pub group: GroupName,
     pub release: ReleaseId,
     /// Group generation that the admin saw, for compare-and-set.
-    #[serde(rename = "expected")]
     pub expected_generation: Generation,
     /// Condition under which the group takes the release.
     pub direction: RolloutDirection,
     /// Whether the error guard leaves this rollout alone.
-    #[serde(rename = "skips_guard", with = "Field::<4>")]
+    #[serde(with = "Field::<4>")]
     pub skips_error_guard: bool,
     /// Whether this rollout continues without dead servers, and may restart the last server that is
     /// serving.
@@ -405,7 +400,6 @@ pub struct Decision {
     pub rollout: RolloutId,
     /// Generation of the group that was judged. If the generation has changed, the whole decision
     /// is refused.
-    #[serde(rename = "expected")]
     pub expected_generation: Generation,
     /// Change of the rollout's state, if any.
     pub verdict: Option<RolloutVerdict>,
@@ -418,15 +412,13 @@ pub struct Decision {
     /// mesh they are nearly all of the unavailable members.
     pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
     /// Members that already run the rollout's release.
-    #[serde(rename = "found_on_target")]
     pub already_updated: BTreeSet<NodeId>,
     /// Members that get a permit.
     pub grants: BTreeMap<NodeId, PermitKind>,
     /// Member that gets the permit for the next task of the rollout.
-    #[serde(rename = "task")]
     pub task_runner: Option<NodeId>,
     /// Observations to store with the rollout.
-    #[serde(rename = "findings", with = "Field::<4>")]
+    #[serde(with = "Field::<4>")]
     pub observations: RolloutObservations,
 }
 
@@ -442,7 +434,6 @@ pub struct MaintenanceGrant {
     /// Unavailable members of every group that counts the server, as in a [`Decision`].
     pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
     /// Voters without a recent report, if the server votes.
-    #[serde(rename = "silent_voters")]
     pub unreachable_voters: BTreeSet<NodeId>,
 }
 
@@ -552,33 +543,26 @@ impl RolloutVerdict {
 }
 
 /// Order of a person about a rollout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "schemas", schemars(rename = "Order"))]
 pub enum RolloutOperation {
     /// Grants no new permit until the rollout is resumed.
+    #[display("pause")]
     Pause,
     /// Continues a paused rollout.
+    #[display("resume")]
     Resume,
     /// Goes on with the next stage now, whatever the soak and the gates of this one say.
+    #[display("promote")]
     Promote,
     /// Stops the rollout where it is. Open steps are completed, and nothing new starts.
+    #[display("abort")]
     Abort,
     /// Turns the rollout back to the previous release.
+    #[display("roll back")]
     Rollback,
-}
-
-impl fmt::Display for RolloutOperation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Pause => "pause",
-            Self::Resume => "resume",
-            Self::Promote => "promote",
-            Self::Abort => "abort",
-            Self::Rollback => "roll back",
-        })
-    }
 }
 
 /// Proof that a permit may close.
@@ -605,7 +589,6 @@ pub enum CloseProof {
         release: ReleaseId,
         /// Nonce of the last `Begin` that the holder knows of. The proof is void if it has begun
         /// again since.
-        #[serde(rename = "begun")]
         begin_nonce: Nonce,
     },
     /// Maintenance is over, and all services of the holder are ready as in [`CloseProof::Ready`].

@@ -16,10 +16,8 @@ const COMMANDS_MAX: usize = 256;
 /// The most recent operator commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CommandHistory {
-    #[serde(rename = "orders")]
     commands: VecDeque<PastCommand>,
     /// Index of the last command that was dropped from the history.
-    #[serde(rename = "forgotten")]
     last_evicted_index: LogIndex,
 }
 

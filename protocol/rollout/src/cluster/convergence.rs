@@ -17,7 +17,6 @@ use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::signed_command::VerifiedCommand;
 use crate::cluster::task::{RolloutTask, TaskProgress};
 use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId};
-use baton_base::level::Level;
 
 /// Shown in place of an admin's name for a rollout that the leader started.
 const CATCH_UP_AUTHOR: &str = "baton, for servers that had missed a rollout";
@@ -27,7 +26,6 @@ const CATCH_UP_AUTHOR: &str = "baton, for servers that had missed a rollout";
 pub struct CatchUp {
     pub group: GroupName,
     /// Generation of the group that was judged.
-    #[serde(rename = "expected")]
     pub expected_generation: Generation,
     /// Servers that run another release. They are listed because the log cannot know the release of
     /// a server whose disk was restored.
@@ -81,7 +79,7 @@ impl ClusterState {
     /// Returns the release that `node` should start with, if its service in the group `name`
     /// currently has no traffic.
     pub fn desired_release(&self, name: &GroupName, node: NodeId) -> Option<ReleaseId> {
-        let group = self.groups.get(name).filter(|_| self.level >= Level::FOURTH)?;
+        let group = self.groups.get(name)?;
         let member = group.members.get(&node)?;
         let is_running_rollback = |rollout: &&Rollout| {
             rollout.may_start() && !rollout.is_catch_up && group.is_rolling_back()
@@ -184,7 +182,6 @@ mod tests {
     /// Returns a mesh in which node 3 is absent from a rollout that is under way.
     fn mesh_with_node_3_absent() -> TestCluster {
         let mut mesh = TestCluster::new(3, "1");
-        mesh.raise_level();
         let presence = PresenceChange { group: mesh.group.clone(), node: node(3), is_absent: true };
         mesh.submit_ok(1, ClusterCommand::SetPresence(presence));
         mesh

@@ -89,7 +89,6 @@ mod tests {
     #[test]
     fn a_server_that_has_not_drained_stays() {
         let mut mesh = TestCluster::new(3, "1");
-        mesh.raise_level();
         let leave = Departure::Leave { person: String::new() };
         assert!(mesh.submit(2, ClusterCommand::Depart(leave)).outcome.is_err());
         assert!(
@@ -101,7 +100,6 @@ mod tests {
     #[test]
     fn the_token_of_a_dismissed_server_admits_others() {
         let mut mesh = TestCluster::new(3, "1");
-        mesh.raise_level();
         mesh.submit_ok(
             1,
             ClusterCommand::Depart(Departure::Dismiss { node: node(3), person: String::new() }),

@@ -9,16 +9,14 @@ use crate::cluster::group::Group;
 use crate::cluster::policy::RolloutStrategy;
 use crate::fix::{Explanation, Fix, explain};
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
 impl Group {
     /// Returns whether an admin has consented to downtime for the active rollout.
-    pub fn has_downtime_consent(&self, level: Level) -> bool {
-        level >= Level::SIXTH
-            && self.active_rollout().is_some_and(|rollout| {
-                rollout.limits.allow_downtime || mutant::active(Mutant::DowntimeAssumed)
-            })
+    pub fn has_downtime_consent(&self) -> bool {
+        self.active_rollout().is_some_and(|rollout| {
+            rollout.limits.allow_downtime || mutant::active(Mutant::DowntimeAssumed)
+        })
     }
 }
 
@@ -32,10 +30,9 @@ impl ClusterState {
     ) -> Result<(), CapError> {
         // For a rollback, rule Way back of `docs/safety.md` decides whether the last server may
         // restart, even after the others have stopped counting.
-        let is_rollback = self.level >= Level::SIXTH
-            && group.members.len() > 1
+        let is_rollback = group.members.len() > 1
             && group.rollback_candidates().any(|earlier| earlier == new_rollout.release);
-        match group.planned_limit(self.level) {
+        match group.planned_limit() {
             Err(CapError::SingleServer) if new_rollout.allow_downtime || is_rollback => Ok(()),
             limit => limit.map(drop),
         }
@@ -48,7 +45,7 @@ impl ClusterState {
         for (name, group) in &mut self.groups {
             let last_stage = group.policy.stages.len().saturating_sub(1);
             if group.policy.strategy == RolloutStrategy::Canary
-                && group.has_downtime_consent(self.level)
+                && group.has_downtime_consent()
                 && group.counted_members().count() == 1
                 && let Some(rollout) =
                     group.active_rollout_mut().filter(|rollout| rollout.stage < last_stage)
@@ -80,8 +77,8 @@ impl ClusterState {
             && !group.can_switch_files;
         // Some member must be unreachable or not counted, and an unreachable one must be allowed to
         // become absent.
-        let would_consent_help = self.level >= Level::SIXTH
-            && group.members.len() > group.present_members().count() - unreachable.len()
+        let would_consent_help = group.members.len()
+            > group.present_members().count() - unreachable.len()
             && (unreachable.is_empty() || group.can_spare_one());
         (needs_consent && would_consent_help).then(|| {
             let cause = unreachable.first().map(|node| format!("{} is silent, so ", self.node_name(*node)));

@@ -19,15 +19,18 @@ const DATE_FORMAT: &str = "%Y-%m-%d %H:%M";
 const TIME_FORMAT: &str = "%H:%M";
 
 /// Span of local time, from its start to just before its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub enum FreezeWindow {
     /// Every day: `18:00..08:00`.
+    #[display("{}..{}", _0.strftime(TIME_FORMAT), _1.strftime(TIME_FORMAT))]
     Daily(Time, Time),
     /// Every week: `Fri 15:00..Mon 08:00`.
+    #[display("{_0}..{_1}")]
     Weekly(WeekTime, WeekTime),
     /// Once: `2030-12-24 00:00..2031-01-02 08:00`.
+    #[display("{}..{}", _0.strftime(DATE_FORMAT), _1.strftime(DATE_FORMAT))]
     Once(DateTime, DateTime),
 }
 
@@ -142,20 +145,6 @@ fn parse_date_time(text: &str, default_time: &str) -> Option<DateTime> {
         (Date::strptime("%Y-%m-%d", day).ok()?, parse_time(time_text)?);
     let day = if is_next_day { day.tomorrow().ok()? } else { day };
     Some(day.to_datetime(time)).filter(|it| it.year() >= 1970)
-}
-
-impl fmt::Display for FreezeWindow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Daily(start, end) => {
-                write!(f, "{}..{}", start.strftime(TIME_FORMAT), end.strftime(TIME_FORMAT))
-            }
-            Self::Weekly(start, end) => write!(f, "{start}..{end}"),
-            Self::Once(start, end) => {
-                write!(f, "{}..{}", start.strftime(DATE_FORMAT), end.strftime(DATE_FORMAT))
-            }
-        }
-    }
 }
 
 impl fmt::Display for WeekTime {

@@ -17,7 +17,6 @@ pub struct GatedStage {
     pub stage: usize,
     /// Number of times that an admin has resumed the rollout. Each time, the gates are measured
     /// again.
-    #[serde(rename = "resumed")]
     pub resume_count: u32,
 }
 

@@ -4,7 +4,6 @@
 //! out. Only counted members (N in `docs/safety.md`) make up the size of a group for the cap. New,
 //! quarantined and absent members do not count.
 
-use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,7 +27,6 @@ use crate::slot::{SideBySide, Slot};
 use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
-use baton_base::level::Level;
 use baton_base::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
@@ -82,8 +80,7 @@ pub struct Group {
     /// Balancers that are off or lost, and the certificates of each.
     #[serde(with = "Field::<5>")]
     pub balancers: Balancers,
-    /// Whether a deployment stops before it would discard a database in a container. Groups created
-    /// before level 6 only get a warning.
+    /// Only the previous release reads this. Every group protects its databases.
     #[serde(with = "Field::<6>")]
     pub protects_databases: bool,
     /// Release that was last seeded for the group while it had no service.
@@ -164,26 +161,12 @@ pub enum MemberState {
     Absent,
 }
 
-impl fmt::Display for MemberState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(MemberState);
 
 impl Group {
-    /// Returns a new group with the defaults of a level.
-    pub(super) fn for_level(level: Level) -> Self {
-        let zones = if level >= Level::FIFTH { ZonePolicy::Keep } else { ZonePolicy::Ignore };
+    pub(crate) fn new() -> Self {
         Self {
-            policy: Policy { zones, ..Policy::default() },
-            protects_databases: level >= Level::SIXTH,
-            ..Self::new()
-        }
-    }
-
-    fn new() -> Self {
-        Self {
-            policy: Policy::default(),
+            policy: Policy { zones: ZonePolicy::Keep, ..Policy::default() },
             generation: Generation(1),
             members: Arc::default(),
             service: None,
@@ -198,7 +181,7 @@ impl Group {
             can_switch_files: false,
             settings: ReplicatedSettings::default(),
             balancers: Balancers::default(),
-            protects_databases: false,
+            protects_databases: true,
             seeded_release: None,
         }
     }
@@ -398,7 +381,7 @@ impl ClusterState {
         name: &GroupName,
         change: &PolicyChange,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let group = self.groups.get(name).cloned().unwrap_or_else(|| Group::for_level(self.level));
+        let group = self.groups.get(name).cloned().unwrap_or_else(Group::new);
         let policy = change.applied_to(&group.policy);
         check_policy(&policy)?;
         let mut group = Group { policy, generation: group.generation.next(), ..group };
@@ -422,15 +405,12 @@ impl ClusterState {
         check_policy(&group.policy)?;
         let old_policy =
             self.groups.get(name).map(|old_group| old_group.policy.clone()).unwrap_or_default();
-        match group.planned_limit(self.level) {
+        match group.planned_limit() {
             // A sole server needs consent to downtime for an update, but not for a policy change
-            // that leaves the cap alone.
+            // that leaves the cap alone, or that revokes the consent.
             Err(CapError::SingleServer)
-                if self.level >= Level::FIFTH
-                    && group.policy.max_unavailable == old_policy.max_unavailable => {}
-            // It may also revoke that consent.
-            Err(CapError::SingleServer)
-                if self.level >= Level::SEVENTH && old_policy.max_unavailable.allow_downtime => {}
+                if group.policy.max_unavailable == old_policy.max_unavailable
+                    || old_policy.max_unavailable.allow_downtime => {}
             limit => _ = limit?,
         }
         self.groups.get(name).map_or(Ok(()), |old_group| old_group.check_share_kept(group))
@@ -614,7 +594,7 @@ impl ClusterState {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(name) {
             return Err(CommandRejection::Limit(format!("a mesh has at most {GROUPS_MAX} groups")));
         }
-        Ok(self.groups.entry(name.clone()).or_insert_with(|| Group::for_level(self.level)))
+        Ok(self.groups.entry(name.clone()).or_insert_with(Group::new))
     }
 }
 

@@ -13,7 +13,6 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::limits::GROUPS_MAX;
 
 /// Maximum number of releases of removed groups that the log remembers, for servers that are off at
@@ -56,9 +55,7 @@ impl ClusterState {
         let group = group.ok_or_else(|| CommandRejection::Unknown(format!("group {name}")))?;
         self.permits.retain(|_, permit| !permit.is_for_group(name));
         self.keep_variables(name, &group.settings);
-        if self.level >= Level::SIXTH {
-            self.abandon_releases(&group);
-        }
+        self.abandon_releases(&group);
         // A new group with the same name has other secrets and users, so no server stays admitted
         // to it.
         Arc::make_mut(&mut self.members)

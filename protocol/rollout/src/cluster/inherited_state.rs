@@ -1,5 +1,5 @@
-//! The state that a new log starts from, after a restore from an archive or a migration from
-//! format 1. The first command of the new log founds the mesh on top of this state.
+//! The state that a new log starts from, after a restore from an archive or a conversion from
+//! format 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,9 +15,10 @@ use crate::cluster::release::RegisteredRelease;
 use crate::cluster::rollout::RolloutPhase;
 use crate::cluster::roster::Member;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId};
+use baton_base::id::{GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
+use baton_mesh::consensus::VoterSet;
 use baton_mesh::trust::credential::Signer;
 
 /// The parts of an earlier state that carry over to a new log.
@@ -25,6 +26,10 @@ pub(crate) struct InheritedState {
     /// Last entry of the earlier log. The new log continues after it, so that no rollout id is used
     /// twice.
     pub(crate) applied_index: LogIndex,
+    /// `None` if the first command of the new log founds another mesh.
+    pub(crate) mesh: Option<(MeshId, MeshName)>,
+    pub(crate) voters: VoterSet,
+    pub(crate) tokens: BTreeMap<KeyId, KnownToken>,
     pub(crate) members: BTreeMap<NodeId, Member>,
     pub(crate) removed_members: BTreeMap<NodeId, Member>,
     pub(crate) groups: BTreeMap<GroupName, Group>,
@@ -35,33 +40,18 @@ pub(crate) struct InheritedState {
 
 impl From<InheritedState> for ClusterState {
     fn from(inheritance: InheritedState) -> Self {
-        let InheritedState {
-            applied_index: applied,
-            members,
-            removed_members: removed,
-            groups,
-            releases,
-            permits,
-            audit,
-        } = inheritance;
-        // The use counts of these tokens are unknown, so they are treated as withdrawn.
-        let grants =
-            members.values().chain(removed.values()).filter_map(|it| it.certificate.grant().ok());
-        let tokens = grants.map(|grant| {
-            (grant.token, KnownToken { grant, admitted_count: 0, is_withdrawn: true })
-        });
-        let tokens = tokens.filter(|_| !members.is_empty()).collect_map();
-        let (level, members) = (Level::THIRD, Arc::new(members));
         Self {
-            level,
-            applied_index: applied,
-            tokens,
-            members,
-            removed_members: removed,
-            groups,
-            releases,
-            permits,
-            audit,
+            level: Level::HIGHEST,
+            applied_index: inheritance.applied_index,
+            mesh: inheritance.mesh,
+            voters: inheritance.voters,
+            tokens: inheritance.tokens,
+            members: Arc::new(inheritance.members),
+            removed_members: inheritance.removed_members,
+            groups: inheritance.groups,
+            releases: inheritance.releases,
+            permits: inheritance.permits,
+            audit: inheritance.audit,
             ..Self::default()
         }
     }
@@ -88,6 +78,9 @@ impl ClusterState {
         };
         let mut cluster = Self::from(InheritedState {
             applied_index: self.applied_index,
+            mesh: None,
+            voters: VoterSet::default(),
+            tokens: BTreeMap::new(),
             members: BTreeMap::new(),
             removed_members: self
                 .removed_members

@@ -17,7 +17,6 @@ pub struct KnownToken {
     /// Conditions of the token.
     pub grant: TokenGrant,
     /// Number of nodes admitted with the token.
-    #[serde(rename = "admitted")]
     pub admitted_count: u32,
     /// Whether an admin has withdrawn the token.
     pub is_withdrawn: bool,

@@ -15,49 +15,22 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::permit::{Permit, PermitKind, PermitPhase, PermitPurpose};
 use crate::cluster::signed_command::VerifiedCommand;
-use crate::legacy_text::{self, UPGRADE};
-use baton_base::codec::{self, Field};
+use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{BootId, GroupName, LogIndex, MaintenanceId, NodeId, PermitId};
-use baton_base::level::Level;
 use baton_base::limits::REASON_BYTES_MAX;
-use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 
 /// Kind of the work on a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MaintenanceKind {
     /// Work for which the server leaves its balancers.
+    #[default]
     Work,
     /// Replacement of baton itself. The services stay in use, and no rollout moves meanwhile.
     Upgrade,
-}
-
-impl MaintenanceKind {
-    /// Returns the stated kind. Older versions of baton state none, and then the kind is derived
-    /// from the text of `work`.
-    pub fn resolve(stated_kind: Option<Self>, work: &str) -> Self {
-        stated_kind.unwrap_or(if legacy_text::is_upgrade(work) {
-            Self::Upgrade
-        } else {
-            Self::Work
-        })
-    }
-
-    /// Returns the kind and the text to put in a request for `work`, in a mesh at `level`. Below
-    /// level 3, the text alone must convey the kind.
-    pub fn encode_for_level(self, level: Level, work: String) -> (Option<Self>, String) {
-        if level >= Level::THIRD || mutant::active(Mutant::NewFormTooEarly) {
-            return (Some(self), work);
-        }
-        match (self, Self::resolve(None, &work)) {
-            (Self::Work, Self::Upgrade) => (None, format!("manual {work}")),
-            (Self::Upgrade, Self::Work) => (None, format!("{UPGRADE}another version: {work}")),
-            _ => (None, work),
-        }
-    }
 }
 
 /// Maintenance of one server.
@@ -77,7 +50,7 @@ pub struct Maintenance {
     /// permit does not wait forever for these services.
     #[serde(rename = "ill_in")]
     pub unhealthy_in: BTreeSet<GroupName>,
-    /// Kind of the work, or `None` if it was requested below level 3.
+    /// Kind of the work. Only migrated data has `None`.
     #[serde(with = "Field::<3>")]
     kind: Option<MaintenanceKind>,
 }
@@ -109,7 +82,7 @@ impl WorkState {
 
 impl Maintenance {
     pub fn kind(&self) -> MaintenanceKind {
-        MaintenanceKind::resolve(self.kind, &self.work)
+        self.kind.unwrap_or_default()
     }
 
     /// Returns whether the work replaces baton itself.
@@ -213,8 +186,7 @@ impl ClusterState {
             group.maintenance_limit()?;
         }
         let id = MaintenanceId(index);
-        let kind =
-            (codec::readable_level() >= Level::THIRD).then(|| MaintenanceKind::resolve(kind, work));
+        let kind = Some(kind.unwrap_or_default());
         let (work, person) = (work.to_owned(), person.to_owned());
         let (state, unhealthy_in) = (WorkState::Open, BTreeSet::new());
         self.waiting_maintenance

@@ -47,6 +47,7 @@ pub mod join_token;
 pub mod level;
 pub mod log_access;
 pub mod maintenance;
+mod migration;
 pub mod observations;
 pub mod ownership;
 pub mod permit;
@@ -81,7 +82,9 @@ use serde::{Deserialize, Serialize};
 use baton_base::assertion;
 use baton_base::codec::{self, Field};
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId};
+use baton_base::id::{
+    GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId, Term,
+};
 use baton_base::level::Level;
 use baton_base::limits::{COMMAND_BYTES_MAX, REASON_BYTES_MAX};
 use baton_base::mutant::{self, Mutant};
@@ -106,13 +109,11 @@ use signed_command::{SignedCommand, VerifiedCommand};
 pub struct ClusterState {
     #[serde(with = "codec::mesh_level")]
     level: Level,
-    #[serde(rename = "applied")]
     applied_index: LogIndex,
     mesh: Option<(MeshId, MeshName)>,
     tokens: BTreeMap<KeyId, KnownToken>,
     /// Large maps are behind an `Arc`, so clones of the state share them (copy on write).
     members: Arc<BTreeMap<NodeId, Member>>,
-    #[serde(rename = "removed")]
     removed_members: BTreeMap<NodeId, Member>,
     voters: VoterSet,
     groups: BTreeMap<GroupName, Group>,
@@ -123,22 +124,22 @@ pub struct ClusterState {
     credentials: KnownCredentials,
     permits: BTreeMap<PermitId, Permit>,
     /// Maintenance requests that have no permit yet.
-    #[serde(rename = "waiting")]
     waiting_maintenance: BTreeMap<NodeId, Maintenance>,
     /// Last entry that closed a permit without proof that its holder is serving. Grants decided
     /// before this entry are rejected.
-    #[serde(rename = "closed_unproven")]
     unproven_close_index: LogIndex,
-    #[serde(rename = "orders")]
     command_history: CommandHistory,
     audit: AuditLog,
     /// The latest releases that were removed together with their groups. The servers delete their
     /// copies.
-    #[serde(rename = "abandoned", with = "Field::<6>")]
+    #[serde(with = "Field::<6>")]
     abandoned_releases: Vec<ReleaseId>,
     /// Variables of the groups that were removed last, the oldest first.
     #[serde(with = "Field::<8>")]
     removed_variables: Vec<(GroupName, settings::ReplicatedSettings)>,
+    /// Set from a server's migration until a new log begins: the term of its old log's last entry.
+    #[serde(with = "Field::<8>")]
+    migrated_term: Option<Term>,
 }
 
 /// Result of one log entry.
@@ -153,8 +154,8 @@ pub struct AppliedEntry {
 }
 
 impl ClusterState {
-    /// Applies the entry at `index`. During the call, [`codec::readable`] is the level whose rules
-    /// apply, and frames of a higher level (a release header, for example) cannot be decoded.
+    /// Applies the entry at `index`. During the call, frames above the mesh's level (a release
+    /// header, for example) cannot be decoded.
     ///
     /// # Panics
     /// If `index` does not directly follow [`ClusterState::applied_index`]. After a lost or
@@ -189,13 +190,12 @@ impl ClusterState {
                 // log.
                 let level_check = self.check_level(level, &verified.command);
                 let checks = level_check.and_then(|()| self.check_authors(&verified));
-                let rules_level = if mutant::active(Mutant::NewRulesForOldEntry) {
-                    Level::HIGHEST
-                } else {
-                    level
-                };
+                let is_upgraded = codec::readable_level() > level;
+                if is_upgraded && mutant::active(Mutant::NewRulesForOldEntry) {
+                    self.unproven_close_index = index;
+                }
                 let outcome = checks.and_then(|()| {
-                    codec::with_readable_level(rules_level, || self.apply_once(index, &verified))
+                    codec::with_readable_level(level, || self.apply_once(index, &verified))
                 });
                 if assertion::ENABLED {
                     self.check_invariants();
@@ -275,9 +275,7 @@ impl ClusterState {
                 "a text has at most {REASON_BYTES_MAX} bytes"
             )));
         }
-        if self.level >= Level::SIXTH
-            && let Some(repetition) = self.repeat_action(&verified.command)
-        {
+        if let Some(repetition) = self.repeat_action(&verified.command) {
             return self.apply_repeat(repetition, verified);
         }
         match &verified.command {
@@ -421,9 +419,7 @@ impl ClusterState {
 
     /// Panics if the state contradicts itself: see [`assertion`].
     fn check_invariants(&self) {
-        let holder_and_group = |permit: &Permit| {
-            (permit.node, permit.group().filter(|_| self.level >= Level::FOURTH).cloned())
-        };
+        let holder_and_group = |permit: &Permit| (permit.node, permit.group().cloned());
         let holders = self.permits.values().map(holder_and_group).collect_set();
         let is_beside_maintenance = |(node, group): &(NodeId, Option<_>)| {
             group.is_some() && holders.contains(&(*node, None))

@@ -20,7 +20,6 @@ use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::task::{RolloutTask, TaskOutcome};
 use baton_base::codec::Field;
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_spec::intended::IntendedResponses;
 
@@ -182,7 +181,7 @@ impl ClusterState {
     /// Returns whether the active rollout has failed or never became ready, so that a rollout with
     /// a fix may replace it.
     pub fn awaits_fix(&self, group: &Group) -> bool {
-        let Some(rollout) = group.active_rollout().filter(|_| self.level >= Level::FOURTH) else {
+        let Some(rollout) = group.active_rollout() else {
             return false;
         };
         // A rollout is not replaced while one of its tasks runs, or has an unknown outcome.
@@ -201,7 +200,7 @@ impl ClusterState {
             // most servers fail their probe.
             RolloutPhase::Blocked { .. } => {
                 group.stable.is_none()
-                    || (self.level >= Level::FIFTH && rollout.observations.has_failed)
+                    || rollout.observations.has_failed
                     || group.health.alarms.contains_key(&AlarmKind::SharedFailure)
             }
             _ => false,

@@ -3,7 +3,6 @@
 //!
 //! See [`permit_lifecycle`](super::permit_lifecycle) for how permits are granted and closed.
 
-use core::fmt;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -21,7 +20,6 @@ pub struct Permit {
     pub node: NodeId,
     /// Groups that counted the holder when it was removed or became absent. The permit still counts
     /// against their caps.
-    #[serde(rename = "also_in")]
     pub also_counts_in: BTreeSet<GroupName>,
     pub purpose: PermitPurpose,
     pub phase: PermitPhase,
@@ -50,7 +48,6 @@ pub struct RolloutStep {
     pub kind: PermitKind,
     /// Whether the holder only starts `release` as the green instance of a blue-green rollout, and
     /// leaves the traffic where it is.
-    #[serde(rename = "prepares")]
     pub only_prepares: bool,
     /// Error that the holder reported when it failed on `release`.
     pub failure: Option<String>,
@@ -67,11 +64,7 @@ pub enum PermitKind {
     Repair,
 }
 
-impl fmt::Display for PermitKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(PermitKind);
 
 /// Progress of a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

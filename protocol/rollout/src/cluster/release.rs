@@ -64,19 +64,24 @@ impl ClusterState {
             (registered.signed, registered.publisher) = (signed.clone(), key);
             return Ok(Vec::new());
         }
-        if self.find_release(&header.service, &header.version).is_some() {
-            let text = format!("{} {}", header.service, header.version);
-            return Err(CommandRejection::VersionTaken(text));
-        }
-        self.evict_oldest_if_full(&header.service)?;
-        let signed = signed.clone();
-        let release = RegisteredRelease {
-            signed,
+        self.insert_release(RegisteredRelease {
+            signed: signed.clone(),
             header,
             publisher: key,
             registered_at: index,
             is_inherited: false,
-        };
+        })
+    }
+
+    pub(super) fn insert_release(
+        &mut self,
+        release: RegisteredRelease,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let (id, Header { service, version, .. }) = (release.signed.id(), &release.header);
+        if self.find_release(service, version).is_some() {
+            return Err(CommandRejection::VersionTaken(format!("{service} {version}")));
+        }
+        self.evict_oldest_if_full(service)?;
         self.abandoned_releases.retain(|abandoned_id| *abandoned_id != id);
         self.releases.insert(id, release);
         Ok(vec![ClusterEvent::ReleaseRegistered])

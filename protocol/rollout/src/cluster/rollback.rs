@@ -16,7 +16,6 @@ use crate::cluster::health::AlarmKind;
 use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{GroupName, NodeId, RolloutId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
 /// Upper bound on `min_healthy` during a rollback. It is long enough to catch a process that dies
@@ -121,21 +120,16 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns whether the rollback rules of this module currently apply to the group.
-    pub fn uses_rollback_rule(&self, group: &Group) -> bool {
-        self.level >= Level::FOURTH && group.is_rolling_back()
-    }
-
     /// Returns the rule for the group's permits, if it is rolling back.
     pub fn rollback_rule<'a>(&self, group: &'a Group) -> Option<RollbackRule<'a>> {
-        let limits = group.active_rollout().filter(|_| self.uses_rollback_rule(group))?.limits;
+        let limits = group.active_rollout().filter(|_| group.is_rolling_back())?.limits;
         // The cap may have become impossible, as a percentage of fewer servers. That must not keep
         // the group on a bad release.
         Some(RollbackRule {
             group,
             limits,
-            usual_limit: group.limit(self.level).unwrap_or(0),
-            limit: limits.max_unavailable.unwrap_or(group.limit(self.level).unwrap_or(1)),
+            usual_limit: group.limit().unwrap_or(0),
+            limit: limits.max_unavailable.unwrap_or(group.limit().unwrap_or(1)),
         })
     }
 
@@ -147,7 +141,7 @@ impl ClusterState {
             && group.active_rollout().is_some_and(|rollout| {
                 group.members.values().all(|member| member.running != Some(rollout.release))
             });
-        if self.uses_rollback_rule(group) && !is_on_trial {
+        if group.is_rolling_back() && !is_on_trial {
             configured_time.min(ROLLBACK_MIN_HEALTHY)
         } else {
             configured_time

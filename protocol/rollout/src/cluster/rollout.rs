@@ -18,9 +18,8 @@ use crate::cluster::settings::SettingsTransition;
 use crate::cluster::task::RolloutTask;
 use crate::fix::{Explanation, Fix};
 use crate::legacy_text;
-use baton_base::codec::{self, Field, Variant};
+use baton_base::codec::{Field, Variant};
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
-use baton_base::level::Level;
 use baton_base::time::UnixTime;
 
 /// Why a rollout is paused or blocked. Only the reasons that some code depends on are
@@ -238,12 +237,10 @@ impl Rollout {
     pub(super) fn pause(&mut self, reason: Explanation, is_manual: bool) {
         let (Explanation { text: reason, fixes }, rollback_reason) =
             (reason, self.rollback_reason().cloned());
-        if codec::readable_level() >= Level::SEVENTH {
-            self.last_hold_fixes = fixes;
-        }
+        self.last_hold_fixes = fixes;
         self.phase = RolloutPhase::Paused { reason, rollback_reason, is_manual };
         self.approved = false;
-        // `None` stays `None`, because the field is not used below level 6.
+        // A rollout that began below level 6 keeps `None`, as it does in the previous release.
         self.last_hold_reason = self.last_hold_reason.and(Some(HoldReason::Other));
     }
 

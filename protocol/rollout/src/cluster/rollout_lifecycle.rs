@@ -21,7 +21,6 @@ use crate::cluster::signed_command::VerifiedCommand;
 use crate::cluster::task::TaskOutcome;
 use crate::fix::{Explanation, Fix, explain};
 use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId, ServiceName};
-use baton_base::level::Level;
 use baton_base::limits::ROLLOUT_HISTORY;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
@@ -70,9 +69,7 @@ impl ClusterState {
         // Stages try a new release on a few servers first. They must not slow down a rollback.
         let skips_stages = group.stable.is_none() || group.completed.contains(&new_rollout.release);
         let last_stage = group.policy.stages.len().saturating_sub(1);
-        let is_level_6_or_higher = self.level >= Level::SIXTH;
-        let has_owner = self.level >= Level::SIXTH
-            && matches!(verified.command, ClusterCommand::CreateRollout(_));
+        let has_owner = matches!(verified.command, ClusterCommand::CreateRollout(_));
         let mut rollout = Rollout {
             id,
             group: new_rollout.group.clone(),
@@ -106,20 +103,19 @@ impl ClusterState {
             approved: false,
             comparison_count: 0,
             last_hold_fixes: Vec::new(),
-            last_hold_reason: is_level_6_or_higher.then_some(HoldReason::Other),
+            last_hold_reason: Some(HoldReason::Other),
         };
         rollout.pause_for_task(None);
         // A restart must not undo a switch to another service whose first release is still to come.
         let is_restart = !matches!(verified.command, ClusterCommand::CreateRollout(_))
             && group.stable == Some(new_rollout.release);
-        let keeps_service = is_restart && self.level >= Level::FOURTH;
         let unknown_group_error =
             || CommandRejection::Unknown(format!("group {}", new_rollout.group));
         let group = self.groups.get_mut(&new_rollout.group).ok_or_else(unknown_group_error)?;
         if new_rollout.direction == RolloutDirection::Once {
             group.last_followed_release = Some(new_rollout.release);
         }
-        if let Some(header) = header.filter(|_| !keeps_service) {
+        if let Some(header) = header.filter(|_| !is_restart) {
             group.set_service(&header.service, &self.releases);
         }
         if let Some(replaced_rollout) = group.active_rollout_mut() {
@@ -194,10 +190,9 @@ impl ClusterState {
             allow_downtime: false,
         };
         let events = self.create_rollout(index, verified, &new_rollout)?;
-        let recorded_only_node = only.filter(|_| self.level >= Level::SIXTH);
         let group = self.group_mut(name)?;
         if let Some(rollout) = group.active_rollout_mut().filter(|_| is_new_rollout) {
-            (rollout.is_restart, rollout.only_node) = (true, recorded_only_node);
+            (rollout.is_restart, rollout.only_node) = (true, only);
             let members = group.members_mut().iter_mut();
             members
                 .filter(|(node, member)| {
@@ -347,12 +342,10 @@ impl ClusterState {
         service: &ServiceName,
         release_service: &ServiceName,
     ) -> CommandRejection {
-        CommandRejection::NotForward(match self.level >= Level::FOURTH {
-            true => format!(
-                "{name} runs another service than {release_service}: {service}. If {release_service} is to replace it: baton group set {name} --service {release_service}"
-            ),
-            false => format!("{name} runs another service than {release_service}"),
-        })
+        CommandRejection::NotForward(format!(
+            "{name} runs another service than {release_service}: {service}. If {release_service} is to replace it: baton group \
+             set {name} --service {release_service}"
+        ))
     }
 
     pub(super) fn decide(
@@ -538,15 +531,14 @@ impl ClusterState {
         // After a restart, the release may be of the service that the group is about to leave.
         let service = self.group(name)?.service.as_ref();
         let header = self.releases.get(&release).map(|it| &it.header);
-        let header =
-            header.filter(|header| self.level < Level::FOURTH || service == Some(&header.service));
-        let (sequence, level) = (header.map(|it| it.sequence), self.level);
+        let header = header.filter(|header| service == Some(&header.service));
+        let sequence = header.map(|it| it.sequence);
         let group = self.group_mut(name)?;
         (group.stable, group.can_switch_files) = (Some(release), switches_files);
         group.completed.retain(|earlier| *earlier != release);
         group.completed.push(release);
         group.sequence = group.sequence.max(sequence);
-        group.complete_settings(level);
+        group.complete_settings();
         self.end(name, RolloutPhase::Done, now)
     }
 
@@ -566,8 +558,7 @@ impl ClusterState {
             self.check_complete(name, id, previous)?;
         }
         // The rollout may have been a change of service.
-        let restored_id = previous.filter(|_| self.level >= Level::FOURTH);
-        let restored_release = restored_id.and_then(|it| self.releases.get(&it));
+        let restored_release = previous.and_then(|it| self.releases.get(&it));
         if let Some((group, release)) = self.groups.get_mut(name).zip(restored_release) {
             group.set_service(&release.header.service, &self.releases);
         }
@@ -597,7 +588,7 @@ impl ClusterState {
         let has_open_permits = self.awaited_permits(group, rollout).next().is_some();
         let has_pending_members = self
             .pending_members(group, release)
-            .any(|node| !(self.uses_rollback_rule(group) && unreachable_servers.contains(&node)));
+            .any(|node| !(group.is_rolling_back() && unreachable_servers.contains(&node)));
         if has_open_permits || has_pending_members {
             return Err(CommandRejection::InvalidState("not every member is there yet".to_owned()));
         }
@@ -658,7 +649,6 @@ impl ClusterState {
         let group = self.group(name)?;
         let publisher_error = self.check_active_publisher(group).err();
         let is_complete = self.is_stage_complete(group) || self.is_in_watch_period(group);
-        let is_level_4_or_higher = self.level >= Level::FOURTH;
         let has_failed = self.awaits_fix(group);
         let rollout = self.active_rollout_mut(name)?;
         if rollout.id != id {
@@ -685,10 +675,8 @@ impl ClusterState {
             return Err(CommandRejection::InvalidState(text));
         }
         let is_paused = matches!(rollout.phase, RolloutPhase::Paused { .. });
-        let is_already_resumed = is_level_4_or_higher
-            && !is_paused
-            && rollout.is_rolling_back()
-            && rollout.resume_count > 0;
+        let is_already_resumed =
+            !is_paused && rollout.is_rolling_back() && rollout.resume_count > 0;
         if (*operation == RolloutOperation::Resume && !is_already_resumed)
             || (promotes && is_paused)
         {
@@ -768,8 +756,7 @@ impl ClusterState {
         name: &GroupName,
         rollout: RolloutId,
     ) -> Vec<ClusterEvent> {
-        let active = self.groups.get_mut(name).and_then(Group::active_rollout_mut);
-        if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
+        if let Some(active) = self.groups.get_mut(name).and_then(Group::active_rollout_mut) {
             active.resumed_at = self.applied_index;
         }
         // A control server (see [`Rollout::is_control`]) that has failed follows the rollout again.

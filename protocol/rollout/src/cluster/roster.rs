@@ -150,13 +150,12 @@ impl ClusterState {
         node: NodeId,
         rights: &ServerRights,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let records_admission = self.level >= Level::FOURTH;
         let member = self.member_mut(node)?;
-        if let (Scope::Only(groups), true) = (&rights.groups, records_admission) {
+        if let Scope::Only(groups) = &rights.groups {
             member.admitted_to.extend(groups.iter().cloned());
         }
         member.rights = member.rights.clone().union(rights.clone());
-        Ok(records_admission.then_some(ClusterEvent::RosterChanged).into_iter().collect())
+        Ok(vec![ClusterEvent::RosterChanged])
     }
 
     pub(super) fn set_addresses(
@@ -251,7 +250,7 @@ impl ClusterState {
     pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<ClusterEvent> {
         let mut events = Vec::new();
         let member = self.members.get(&node).or_else(|| self.removed_members.get(&node));
-        let node_name = member.map(|it| it.name.clone()).filter(|_| self.level >= Level::FIFTH);
+        let node_name = member.map(|it| it.name.clone());
         for (name, group) in &mut self.groups {
             let was_balancer = group.shared_watchers().any(|it| it == node)
                 || group.balancers.off.contains(&node)

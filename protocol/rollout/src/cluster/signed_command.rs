@@ -31,11 +31,9 @@ pub struct CommandEnvelope {
     pub by: NodeId,
     /// Number that the node gave to the request. The node finds the result in the log by this
     /// number.
-    #[serde(rename = "request")]
     pub request_number: u64,
     /// Last log entry that the node had applied when the command was submitted. Limits how late a
     /// replay is accepted.
-    #[serde(rename = "after")]
     pub applied_index: LogIndex,
     pub command: ClusterCommand,
 }
@@ -47,10 +45,8 @@ pub struct SignedCommand {
     #[serde(with = "codec::InnerFrame")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the node.
-    #[serde(rename = "by_node")]
     pub node_signature: Signature,
     /// Signature of `bytes` by an operator key, for operator commands.
-    #[serde(rename = "by_operator")]
     pub operator_signature: Option<OperatorSignature>,
 }
 
@@ -183,7 +179,6 @@ pub struct LogCommand {
     pub at: UnixTime,
     /// Why the leader rejects the command, for reasons that the cluster state does not show. The
     /// rejection is in the log so that a request that was sent twice gets only one result.
-    #[serde(rename = "refusal")]
     pub rejection: Option<String>,
 }
 

@@ -14,7 +14,7 @@ impl ClusterState {
     pub fn continued_at(&self, start_index: LogIndex, voters: &VoterSet) -> Self {
         let mut cluster = self.clone();
         cluster.set_voters(voters);
-        cluster.applied_index = start_index;
+        (cluster.applied_index, cluster.migrated_term) = (start_index, None);
         cluster
     }
 

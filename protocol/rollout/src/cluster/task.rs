@@ -5,7 +5,6 @@
 //! happens to it. A task that has failed, or whose outcome is unknown, is repeated only at an
 //! admin's request.
 
-use core::fmt;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,7 @@ use crate::cluster::group::Group;
 use crate::cluster::permit::{Permit, PermitKind, PermitPhase, PermitPurpose};
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::fix::{Fix, explain};
-use baton_base::codec::{self, Field};
+use baton_base::codec::Field;
 use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, TaskName};
 use baton_base::level::Level;
 use baton_base::limits::REASON_BYTES_MAX;
@@ -52,13 +51,18 @@ pub struct TaskProgress {
 }
 
 /// Result of a task, or of a run of a job.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 pub enum TaskOutcome {
     /// The command exited with code 0, or an admin has declared the work done.
+    #[display("succeeded")]
     Succeeded,
     /// The command has ended with another exit code, or could not be started.
+    #[display("failed: {reason}")]
     Failed { reason: String },
     /// The command was interrupted, so it is unknown how far it got.
+    #[display("interrupted: {reason}")]
     Unknown { reason: String },
 }
 
@@ -82,16 +86,6 @@ impl TaskOutcome {
             Self::Succeeded => Self::Succeeded,
             Self::Failed { reason } => Self::Failed { reason: shorten(reason) },
             Self::Unknown { reason } => Self::Unknown { reason: shorten(reason) },
-        }
-    }
-}
-
-impl fmt::Display for TaskOutcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Succeeded => f.write_str("succeeded"),
-            Self::Failed { reason } => write!(f, "failed: {reason}"),
-            Self::Unknown { reason } => write!(f, "interrupted: {reason}"),
         }
     }
 }
@@ -149,7 +143,7 @@ impl Rollout {
         let reason = explain(format!("the task {name} {problem}{location}"))
             .suggest("\nTo run it again: ", Fix::task_again(name, group))
             .suggest("\nIf its work is done: ", Fix::task_done(name, group));
-        let reason = match has_failed && codec::readable_level() >= Level::FOURTH {
+        let reason = match has_failed {
             true => reason
                 .suggest("\nTo replace the release: ", Fix::deploy_project(group))
                 .append(" with a corrected one"),
@@ -386,9 +380,6 @@ mod tests {
     fn with_task_on(when: TaskTime, each_server: bool) -> TestCluster {
         let mut mesh = TestCluster::new(3, "1");
         mesh.steer(RolloutOperation::Abort).unwrap();
-        if each_server {
-            mesh.raise_level();
-        }
         let summary = TaskSummary { name: "migrate".parse().unwrap(), when, each_server };
         mesh.new_release = mesh.register_with_tasks(&test_signer().1, 3, vec![summary]);
         mesh.roll_out(mesh.new_release);

@@ -97,6 +97,10 @@ impl TestCluster {
     /// Creates a mesh of `count` nodes, all in service on version 1, with a rollout of version 2
     /// under way.
     pub(crate) fn new(count: u8, cap: &str) -> Self {
+        Self::at_level(Level::HIGHEST, count, cap)
+    }
+
+    pub(crate) fn at_level(level: Level, count: u8, cap: &str) -> Self {
         let (root, publisher) = test_signer();
         let group: GroupName = "web".parse().unwrap();
         let mut mesh = Self {
@@ -112,7 +116,7 @@ impl TestCluster {
             mesh: MeshId(root.public()),
             name: "test".parse().unwrap(),
             founder: candidate(founder, 1),
-            level: Level::LOWEST,
+            level,
         };
         mesh.submit_ok(1, found);
         let voters = [(VoterId(1), node(1))].into();
@@ -193,13 +197,9 @@ impl TestCluster {
         self.register_as(&test_signer().1, sequence, change)
     }
 
-    pub(crate) fn raise_level(&mut self) {
-        self.raise_level_to(Level::FOURTH);
-    }
-
-    pub(crate) fn raise_level_to(&mut self, level: Level) {
-        let raise = super::level::LevelRaise { level, person: None };
-        self.submit_ok(1, ClusterCommand::RaiseLevel(raise));
+    /// Adds an empty entry. The ids in the golden files are log indexes.
+    pub(crate) fn skip_entry(&mut self) {
+        self.cluster.apply(self.cluster.applied().next(), &CommittedEntry::Nothing);
     }
 
     fn register_as(

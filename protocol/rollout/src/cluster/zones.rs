@@ -50,7 +50,7 @@ impl ClusterState {
             .counted_members()
             .filter(|it| *it != node)
             .partition(|it| self.zone_of(*it) == Some(zone));
-        let is_rollback = is_for_rollout && self.uses_rollback_rule(group);
+        let is_rollback = is_for_rollout && group.is_rolling_back();
         let keeps_serving = is_for_rollout
             && group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
         let has_limit_override = is_rollback
@@ -104,21 +104,16 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::cluster::command::ClusterCommand;
-    use crate::cluster::level::LevelRaise;
+
     use crate::cluster::permit::PermitKind::Restart;
     use crate::cluster::policy::PolicyChange;
     use crate::cluster::tests::{TestCluster, node};
     use baton_base::id::Incarnation;
-    use baton_base::level::Level;
 
     /// Returns a rollout on seven servers, of which three may be down. The first two are in zone a,
     /// and the others in b.
     fn in_zones(zones: Option<ZonePolicy>) -> TestCluster {
         let mut mesh = TestCluster::new(7, "3");
-        mesh.submit_ok(
-            1,
-            ClusterCommand::RaiseLevel(LevelRaise { level: Level::FIFTH, person: None }),
-        );
         for number in 1..=7 {
             let (addresses, zone) = (
                 mesh.cluster.members()[&node(number)].addresses.clone(),
@@ -147,7 +142,7 @@ mod tests {
             in_zones(Some(ZonePolicy::Keep)).grant(&[1], Restart, &[2]).unwrap_err().to_string();
         insta::assert_snapshot!(refusal, @"n1 is the last server of web that serves in zone a");
         assert_eq!(in_zones(Some(ZonePolicy::Keep)).grant(&[1], Restart, &[3]), Ok(()));
-        assert_eq!(in_zones(None).grant(&[1], Restart, &[2]), Ok(()));
+        assert_eq!(in_zones(Some(ZonePolicy::Ignore)).grant(&[1], Restart, &[2]), Ok(()));
     }
 
     #[test]

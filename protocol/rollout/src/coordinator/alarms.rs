@@ -23,7 +23,6 @@ use crate::cluster::health::{
 use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::{Instant, UnixTime};
@@ -87,8 +86,7 @@ impl AlarmCheck<'_> {
             request_alarm.or_else(|| self.broken_route()).or_else(|| self.missing_route());
         let found =
             Vec::from_iter(request_alarm.into_iter().chain(self.crash_loop(&running_releases)));
-        let with_cause = found.iter().filter(|_| self.cluster.level() >= Level::SEVENTH);
-        let causes = with_cause.map(|it| (it.kind, self.cause(it))).collect_map();
+        let causes = found.iter().map(|it| (it.kind, self.cause(it))).collect_map();
         let alarms = found.into_iter().map(|it| (it.kind, it.message)).collect_map();
         // A cause is corrected only now and then, so that one which wavers cannot fill the log.
         let has_new_cause = second(self.now).is_multiple_of(CAUSE_INTERVAL_SECONDS)

@@ -14,7 +14,6 @@ use super::health_reports::HealthReports;
 use crate::cluster::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
 
@@ -62,7 +61,7 @@ impl LinkMap {
         reports: &HealthReports,
         leader: NodeId,
     ) {
-        if cluster.level() < Level::SEVENTH || cluster.members().len() > FULL_MESH_MAX {
+        if cluster.members().len() > FULL_MESH_MAX {
             return *self = Self::default();
         }
         let direct_lists = cluster.members().keys().filter_map(|node| {

@@ -61,7 +61,7 @@ impl HealthReports {
             || self.is_cut_off(now, cluster, name, node)
             || mutant::active(Mutant::AbsentWhileUsed);
         // A rollback has its own rule for leaving dead servers behind.
-        let has_consent = group.has_downtime_consent(cluster.level()) && !group.is_rolling_back();
+        let has_consent = group.has_downtime_consent() && !group.is_rolling_back();
         let delay =
             has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.duration())?;
         let has_write_fault = self.last_report(node).is_some_and(|it| it.write_fault.is_some());
@@ -104,9 +104,8 @@ impl HealthReports {
         cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> Option<CatchUp> {
-        let stable_release = group
-            .stable
-            .filter(|_| group.is_settled() && group.planned_limit(cluster.level()).is_ok())?;
+        let stable_release =
+            group.stable.filter(|_| group.is_settled() && group.planned_limit().is_ok())?;
         let needs_permit = |node: &NodeId| {
             let (report, member) =
                 (self.fresh_report(now, cluster, *node)?, group.members.get(node)?);

@@ -15,7 +15,6 @@ use crate::cluster::departure::Departure;
 use crate::cluster::settings::SettingsCommand;
 use crate::cluster::settings::consistency::{Consistency, ConsistencyReport, Inconsistency};
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_base::time::{Instant, UnixTime};
 
 /// Each check of the services adds at most two entries per group to the log.
@@ -59,10 +58,7 @@ impl Coordinator {
         (now, wall_time): (Instant, UnixTime),
         cluster: &ClusterState,
     ) {
-        if cluster.level() < Level::FOURTH
-            || now < self.next_service_check_at
-            || !self.reports.has_waited_for_reports(now)
-        {
+        if now < self.next_service_check_at || !self.reports.has_waited_for_reports(now) {
             return;
         }
         self.next_service_check_at = now.after(SERVICE_CHECK_INTERVAL);

@@ -14,7 +14,6 @@ use crate::cluster::group::Group;
 use crate::fix::{Explanation, Fix, explain};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
@@ -106,8 +105,7 @@ impl HealthReports {
         name: &GroupName,
     ) -> BTreeSet<NodeId> {
         let is_exempt = |group: &&Group| {
-            cluster.level() >= Level::FIFTH
-                && !group.watchers.is_empty()
+            !group.watchers.is_empty()
                 && (group.is_rolling_back() || mutant::active(Mutant::SilentBalancerPassed))
                 && !mutant::active(Mutant::RollbackWaitsForBalancer)
         };
@@ -233,10 +231,7 @@ impl HealthReports {
             let reason = explain(format!(
                 "{node_name}, which watches the balancer of {name}, is silent: bring it back, or "
             ));
-            return match cluster.level() >= Level::FIFTH {
-                true => reason.suggest("if its balancer is off, too: ", Fix::server_off(node_name)),
-                false => reason.suggest("take it out for good: ", Fix::remove_server(node_name)),
-            };
+            return reason.suggest("if its balancer is off, too: ", Fix::server_off(node_name));
         };
         let cause = match report.balancers.get(name).map(|reading| &reading.status) {
             Some(BalancerStatus::Unreadable { reason }) => reason,

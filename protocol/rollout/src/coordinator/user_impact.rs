@@ -84,8 +84,8 @@ impl HealthReports {
         node: NodeId,
     ) -> bool {
         let may_repair_last_server = cluster.groups().get(name).is_some_and(|group| {
-            cluster.uses_rollback_rule(group)
-                || group.has_downtime_consent(cluster.level())
+            group.is_rolling_back()
+                || group.has_downtime_consent()
                 || group.counted_members().count() == 1
         });
         self.serves_nobody(now, cluster, name, node)

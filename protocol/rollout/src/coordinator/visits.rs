@@ -18,7 +18,6 @@ use crate::agent::visit::{BalancerSite, VisitMessage};
 use crate::cluster::ClusterState;
 use crate::cluster::group::{Group, MemberState};
 use baton_base::id::{GroupName, NodeId, NodeName, Round};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_mesh::diagnosis::{
@@ -194,8 +193,7 @@ impl Coordinator {
         name: &GroupName,
     ) -> bool {
         let member = cluster.groups().get(name).and_then(|it| it.members.get(&node));
-        cluster.level() < Level::FIFTH
-            || member.is_none_or(|it| it.state != MemberState::New)
+        member.is_none_or(|it| it.state != MemberState::New)
             || self.reports.failed_check(now, cluster, name, node).is_none()
     }
 
@@ -203,7 +201,7 @@ impl Coordinator {
     /// message may be lost.
     pub(super) fn update_visit_checks(&mut self, now: Instant, cluster: &ClusterState) {
         let mut previous_checks = core::mem::take(&mut self.reports.visit_checks);
-        for (name, group) in cluster.groups().iter().filter(|_| cluster.level() >= Level::FIFTH) {
+        for (name, group) in cluster.groups() {
             let mut checks = previous_checks.remove(name).unwrap_or_default();
             let (reports, group) = (&self.reports, (name, group));
             let messages = [

@@ -4,12 +4,13 @@
 //! A reason may quote the output of a service. Programs therefore take commands from the fixes
 //! only, and never from the text.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::ops::Deref;
 
 use super::{Fix, ShellContext};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display("{text}")]
 pub struct Explanation {
     /// The whole message, with its commands as a shell on a server needs them.
     pub text: String,
@@ -66,11 +67,5 @@ impl Deref for Explanation {
 
     fn deref(&self) -> &str {
         &self.text
-    }
-}
-
-impl Display for Explanation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }

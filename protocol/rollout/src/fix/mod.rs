@@ -6,7 +6,7 @@ mod catalog;
 mod explanation;
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +14,9 @@ pub use catalog::is_per_server;
 pub use explanation::{Explanation, explain};
 
 /// Step that ends a problem, or shows its cause.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[display("{}", shell_join(command))]
 pub struct Fix {
     /// Condition or purpose of the command. Without a command, what a person is to do.
     pub hint: Option<String>,
@@ -153,13 +154,6 @@ impl Fix {
             (prefix, command) if prefix.is_empty() || command.is_empty() => prefix + &command,
             (prefix, command) => format!("{prefix}: {command}"),
         }
-    }
-}
-
-/// Writes the bare command, for a shell on a server.
-impl Display for Fix {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&shell_join(&self.command))
     }
 }
 

@@ -2,7 +2,6 @@
 //! group's past rollouts.
 
 use crate::fix::Fix;
-use core::fmt;
 
 use baton_base::id::{GroupName, RolloutId, Version};
 use baton_release::build;
@@ -11,11 +10,13 @@ use baton_release::build;
 pub(super) const AGAIN_SUFFIX: &str = "-again";
 
 /// Push or release, which is deployed once.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum FollowTarget {
     /// Commit at the tip of a branch.
+    #[display("commit {commit}")]
     Push { commit: String },
     /// Release on GitHub.
+    #[display("release {tag}")]
     Release {
         tag: String,
         /// Version that the release has in the mesh.
@@ -196,15 +197,6 @@ impl FollowTarget {
 
 fn latest_not_rolled_back(past: &[RolloutSummary]) -> Option<&RolloutSummary> {
     past.iter().find(|it| it.phase != PastPhase::RolledBack)
-}
-
-impl fmt::Display for FollowTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Push { commit } => write!(f, "commit {commit}"),
-            Self::Release { tag, .. } => write!(f, "release {tag}"),
-        }
-    }
 }
 
 impl RolloutSummary {

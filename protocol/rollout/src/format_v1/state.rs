@@ -12,15 +12,13 @@ use crate::cluster::audit::{AuditEntry, AuditLog};
 use crate::cluster::cap::Cap;
 use crate::cluster::group::{Group, GroupMember, MemberState, Ports};
 use crate::cluster::inherited_state::InheritedState;
-use crate::cluster::job::JobSchedule;
+use crate::cluster::join_token::KnownToken;
 use crate::cluster::permit::{Permit, PermitKind, PermitPhase, PermitPurpose, RolloutStep};
 use crate::cluster::policy::{OnFailure, Policy};
 use crate::cluster::release::RegisteredRelease;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::roster::Member;
-use crate::cluster::settings::ReplicatedSettings;
 use crate::slot::Slot;
-use baton_base::codec::{self, DecodeError};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{
     Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, NodeName,
@@ -30,17 +28,15 @@ use baton_base::time::UnixTime;
 use baton_mesh::consensus::VoterSet;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
-use baton_mesh::trust::credential::{Scope, Signer};
-use baton_mesh::trust::token::{KnownVoters, TOKEN_VOTERS_MAX};
+use baton_mesh::trust::credential::Scope;
 use baton_release::format_v1::HeaderV1;
 
 #[derive(Deserialize)]
-pub struct ClusterStateV1 {
-    /// Last entry of the log that the state includes.
-    pub applied: LogIndex,
-    _mesh: Option<(MeshId, MeshName)>,
-    _publishers: BTreeMap<KeyId, Scope<ServiceName>>,
-    _token_uses: BTreeMap<KeyId, u32>,
+pub(super) struct ClusterStateV1 {
+    applied: LogIndex,
+    mesh: Option<(MeshId, MeshName)>,
+    pub(super) publishers: BTreeMap<KeyId, Scope<ServiceName>>,
+    token_uses: BTreeMap<KeyId, u32>,
     members: BTreeMap<NodeId, MemberV1>,
     removed: BTreeMap<NodeId, MemberV1>,
     voters: VoterSet,
@@ -51,57 +47,37 @@ pub struct ClusterStateV1 {
     audit: ([u8; 32], Vec<AuditEntryV1>),
 }
 
+/// Returns a release without its signatures.
+pub(super) fn unsigned_release(
+    signed: SignedHeaderV1,
+    header: HeaderV1,
+    registered_at: LogIndex,
+) -> RegisteredRelease {
+    let (signed, header, publisher) = (signed.into(), header.into(), KeyId([0; 32]));
+    RegisteredRelease { signed, header, publisher, registered_at, is_inherited: false }
+}
+
 impl ClusterStateV1 {
-    pub fn decode(frame: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode_large(frame)
-    }
-
-    /// Returns the nodes from which a member accepts the new log: the voters and the founder. The
-    /// founder is the member whose grant expires at time 0.
-    pub fn trusted_voters(&self) -> KnownVoters {
-        let has_founded =
-            |member: &&MemberV1| member.5.grant().is_ok_and(|grant| grant.expires == UnixTime(0));
-        let founder = self.members.values().filter(has_founded).map(|it| it.5.node);
-        let nodes = founder.chain(self.voters.voters.values().copied()).take(TOKEN_VOTERS_MAX);
-        KnownVoters { as_of: LogIndex(1), nodes: nodes.collect() }
-    }
-
-    /// Returns the state with which the founder starts the new log. The releases are signed again
-    /// with `signer`.
-    pub fn for_founder(self, signer: &Signer) -> ClusterState {
-        let mut cluster = ClusterState::from(self.convert());
-        let release_ids = cluster.releases().keys().copied().collect_set();
-        cluster.sign_again(signer, &release_ids);
-        cluster
-    }
-
-    /// Returns the state with which any other member runs its services, until the founder's state
-    /// replaces it.
-    pub fn for_member(self) -> ClusterState {
-        InheritedState { applied_index: LogIndex(0), ..self.convert() }.into()
-    }
-
-    fn convert(self) -> InheritedState {
-        let convert_release =
-            |(id, (signed, header, registered_at)): (_, (SignedHeaderV1, HeaderV1, _))| {
-                let (signed, header, publisher) = (signed.into(), header.into(), KeyId([0; 32]));
-                (
-                    id,
-                    RegisteredRelease {
-                        signed,
-                        header,
-                        publisher,
-                        registered_at,
-                        is_inherited: false,
-                    },
-                )
-            };
-        let releases = self.releases.into_iter().map(convert_release).collect_map();
+    pub(super) fn convert(self) -> ClusterState {
+        let releases = self
+            .releases
+            .into_iter()
+            .map(|(id, (signed, header, at))| (id, unsigned_release(signed, header, at)))
+            .collect_map();
+        let members = self.members.values().chain(self.removed.values());
+        let tokens = members.filter_map(|it| it.5.grant().ok()).filter_map(|grant| {
+            let admitted_count = *self.token_uses.get(&grant.token)?;
+            Some((grant.token, KnownToken { grant, admitted_count, is_withdrawn: false }))
+        });
+        let tokens = tokens.collect_map();
         let convert_members = |old_members: BTreeMap<_, MemberV1>| {
             old_members.into_iter().map(|(id, it)| (id, it.into())).collect_map()
         };
-        InheritedState {
+        ClusterState::from(InheritedState {
             applied_index: self.applied,
+            mesh: self.mesh,
+            voters: self.voters,
+            tokens,
             members: convert_members(self.members),
             removed_members: convert_members(self.removed),
             groups: self
@@ -112,7 +88,7 @@ impl ClusterStateV1 {
             releases,
             permits: self.permits.into_iter().map(|(id, it)| (id, it.into())).collect_map(),
             audit: AuditLog::from_entries(self.audit.0, self.audit.1.into_iter().map(Into::into)),
-        }
+        })
     }
 }
 
@@ -131,10 +107,8 @@ struct MemberV1(
 
 impl From<MemberV1> for Member {
     fn from(
-        MemberV1(name, role, zone, addresses, _incarnation, certificate, _voter): MemberV1,
+        MemberV1(name, role, zone, addresses, incarnation, certificate, voter): MemberV1,
     ) -> Self {
-        // Each daemon begins with an empty disk, and the founder is the only voter.
-        let (incarnation, voter, last_maintenance) = Default::default();
         Self {
             name,
             role,
@@ -144,7 +118,7 @@ impl From<MemberV1> for Member {
             certificate,
             rights: ServerRights::all(),
             voter,
-            last_maintenance_request: last_maintenance,
+            last_maintenance_request: 0,
             admitted_to: Default::default(),
             has_left: false,
         }
@@ -206,15 +180,8 @@ impl GroupV1 {
             completed,
             sequence,
             rollouts,
-            last_followed_release: None,
-            job_schedule: JobSchedule::default(),
             watchers,
-            health: Default::default(),
-            can_switch_files: false,
-            seeded_release: None,
-            protects_databases: false,
-            balancers: Default::default(),
-            settings: ReplicatedSettings::default(),
+            ..Group::new()
         }
     }
 }
@@ -239,10 +206,8 @@ impl From<GroupMemberV1> for GroupMember {
 
 #[derive(Deserialize)]
 struct RolloutV1 {
-    #[serde(rename = "what")]
     identity: (RolloutId, GroupName, ReleaseId, Option<ReleaseId>),
     progress: (RolloutPhase, usize, bool, BTreeMap<NodeId, String>, u32),
-    #[serde(rename = "order")]
     request: (String, (NodeId, u64), UnixTime, Option<UnixTime>),
 }
 

@@ -48,9 +48,6 @@ pub const FAILS_CHECK: &str = ", by its check: ";
 /// makes it a balancer of the group.
 pub const NOT_ASSIGNED: &str = "has named it as a balancer of";
 
-/// Prefix of the maintenance description for an upgrade.
-pub const UPGRADE: &str = "upgrade of baton to ";
-
 /// Classifies the reason for which a rollout was paused or blocked below level 6.
 pub(crate) fn parse_hold_reason(reason: &str) -> HoldReason {
     // Other reasons have a colon before anything that they quote.
@@ -109,9 +106,4 @@ pub fn is_missing_command(rejection: &str) -> bool {
 /// Whether a release was rejected because its version exists with other content.
 pub fn is_version_taken(rejection: &str) -> bool {
     rejection.contains(VERSION_TAKEN)
-}
-
-/// Whether a maintenance description from below level 3 stands for an upgrade.
-pub(crate) fn is_upgrade(description: &str) -> bool {
-    description.starts_with(UPGRADE)
 }

@@ -1,7 +1,5 @@
 //! Events: the changes in the mesh that admins and their tools are notified of.
 
-use core::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use baton_base::time::UnixTime;
@@ -174,8 +172,4 @@ impl EventKind {
     }
 }
 
-impl fmt::Display for EventKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(EventKind);

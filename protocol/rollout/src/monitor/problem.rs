@@ -3,7 +3,7 @@
 //! too, and those may block the change.
 
 use std::collections::BTreeSet;
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::{first_line, list_names, shorten};
@@ -227,17 +227,9 @@ kinds! {
     Other => "other", Warning, Neither;
 }
 
-impl Display for ProblemKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(ProblemKind);
 
-impl Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
+baton_base::display_as_serialized!(Severity);
 
 impl ProblemKind {
     /// Kinds that an admin can declare as intended.

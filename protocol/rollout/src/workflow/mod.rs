@@ -13,7 +13,6 @@ pub mod reloads;
 pub mod turns;
 pub mod upgrade;
 
-use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -31,33 +30,23 @@ pub enum WorkflowStep<T> {
 }
 
 /// Why the next turn cannot start.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum WorkflowBlocker {
+    #[display("the work on a server has failed")]
     TurnFailed,
     /// The server has had its turn, and does not serve again yet.
+    #[display("{_0} is not back in service")]
     NotBack(String),
     /// These daemons have not taken up the group's document yet.
+    #[display("the change has not arrived on {}. There, see: journalctl -u baton",
+                _0.join(", "))]
     NotArrived(Vec<String>),
     /// The server has restarted, and still differs from the document.
+    #[display("{_0} has restarted, and has not followed")]
     NotFollowed(String),
     /// A restart would be blocked, for this reason from its plan.
+    #[display("{}", _0)]
     Restart(String),
-}
-
-impl fmt::Display for WorkflowBlocker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TurnFailed => write!(f, "the work on a server has failed"),
-            Self::NotBack(server) => write!(f, "{server} is not back in service"),
-            Self::NotArrived(servers) => write!(
-                f,
-                "the change has not arrived on {}. There, see: journalctl -u baton",
-                servers.join(", ")
-            ),
-            Self::NotFollowed(server) => write!(f, "{server} has restarted, and has not followed"),
-            Self::Restart(reason) => f.write_str(reason),
-        }
-    }
 }
 
 /// What an executor has done so far.

@@ -18,22 +18,20 @@ use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::token::founder_certificate;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::cluster::maintenance::MaintenanceKind;
-use baton_rollout::legacy_text::UPGRADE;
 
 const ALL: [u8; 3] = [FOUNDER, MEMBER, ATTACKER];
 
 fn old_joiner(number: u8) -> Node {
     let config = config_for(number, certificate(number, MemberRole::Member, TOMORROW, 10));
-    Node::start(NodeConfig { level: Level::LOWEST, ..config }, Instant::ZERO, TODAY, &[].into())
+    Node::start(NodeConfig { level: Level::PREVIOUS, ..config }, Instant::ZERO, TODAY, &[].into())
         .unwrap()
 }
 
 impl Mesh {
-    /// Creates three voters of the lowest level, and upgrades some of them.
+    /// Creates three voters of the previous release, and upgrades some of them.
     fn upgraded(numbers: &[u8]) -> Self {
         let config = config_for(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
-        let config = NodeConfig { level: Level::LOWEST, ..config };
+        let config = NodeConfig { level: Level::PREVIOUS, ..config };
         let first =
             Node::found_mesh(config, Instant::ZERO, TODAY, "shop".parse().unwrap()).unwrap();
         let mut mesh = Self::new([first, old_joiner(MEMBER), old_joiner(ATTACKER)]);
@@ -71,7 +69,7 @@ fn the_level_rises_only_once_every_member_is_upgraded() {
     let mut mesh = Mesh::upgraded(&[FOUNDER, MEMBER]);
     let failure = mesh.raise_level().unwrap();
     insta::assert_snapshot!(failure, @"no quorum: web-13 needs the upgrade first; nothing was changed that this server knows of. Chunks still spread; permits wait until a majority of the voters is back");
-    assert_eq!(mesh.levels(), [Level::LOWEST; 3]);
+    assert_eq!(mesh.levels(), [Level::PREVIOUS; 3]);
     mesh.upgrade(ATTACKER);
     assert_eq!(mesh.raise_level(), None);
     assert_eq!(mesh.levels(), [Level::HIGHEST; 3]);
@@ -84,14 +82,14 @@ fn unreachable_member_keeps_the_level_from_rising() {
     mesh.advance(10);
     let failure = mesh.raise_level().unwrap();
     insta::assert_snapshot!(failure, @"no quorum: web-13 does not answer, so its level is unknown; nothing was changed that this server knows of. Chunks still spread; permits wait until a majority of the voters is back");
-    assert_eq!(mesh.levels(), [Level::LOWEST; 2]);
+    assert_eq!(mesh.levels(), [Level::PREVIOUS; 2]);
 }
 
 #[test]
 fn the_level_rises_by_itself_a_week_after_the_last_upgrade() {
     let mut mesh = Mesh::upgraded(&ALL);
     for (after, level) in
-        [(LEVEL_RISE_DELAY - 1, Level::LOWEST), (LEVEL_RISE_DELAY, Level::HIGHEST)]
+        [(LEVEL_RISE_DELAY - 1, Level::PREVIOUS), (LEVEL_RISE_DELAY, Level::HIGHEST)]
     {
         (0..3).for_each(|at| mesh.feed(at, Input::WallClock(UnixTime(TODAY.0 + after))));
         mesh.advance(10);
@@ -113,35 +111,11 @@ fn an_old_daemon_cannot_join_after_the_rise() {
 fn release_of_a_higher_level_is_rejected_until_the_level_rises() {
     let mut mesh = Mesh::upgraded(&ALL);
     let header = operator()
-        .sign_frame(codec::encode_with_min_level(Level::THIRD, &release(ROOT).header().unwrap()));
+        .sign_frame(codec::encode_with_min_level(Level::HIGHEST, &release(ROOT).header().unwrap()));
     let failure = mesh.try_operation(Operation::Register { header: header.clone() }).unwrap();
-    insta::assert_snapshot!(failure, @"this needs level 3, and the mesh is at level 2, at which its servers may run an older baton. For the servers that need the upgrade, and for the order that raises the level: baton level");
+    insta::assert_snapshot!(failure, @"this needs level 8, and the mesh is at level 7, at which its servers may run an older baton. For the servers that need the upgrade, and for the order that raises the level: baton level");
     mesh.raise_level();
     assert_eq!(mesh.try_operation(Operation::Register { header }), None);
-}
-
-#[test]
-fn maintenance_keeps_its_kind_at_each_level_whatever_its_text_says() {
-    let misleading = format!("{UPGRADE}nothing");
-    for (kind, work) in
-        [(MaintenanceKind::Work, misleading.as_str()), (MaintenanceKind::Upgrade, "patch")]
-    {
-        for upgraded in [&ALL[..1], &ALL] {
-            let mut mesh = Mesh::upgraded(upgraded);
-            let has_risen = mesh.raise_level().is_none();
-            let (work, person) = (work.to_owned(), "ann".to_owned());
-            let maintain = Operation::Maintain {
-                node: None,
-                work: work.clone(),
-                person,
-                reboots: false,
-                kind,
-            };
-            assert_eq!(mesh.try_operation(maintain), None);
-            let seen = mesh.host(MEMBER).peer.cluster().maintenance_of(node(FOUNDER)).unwrap();
-            assert_eq!((seen.kind(), seen.work == work), (kind, has_risen));
-        }
-    }
 }
 
 #[test]
@@ -154,4 +128,14 @@ fn replica_stops_at_an_unreadable_entry() {
     }
     assert_eq!(replica.cluster().applied(), LogIndex(1));
     assert_eq!(replica.stopped_at(), Some((LogIndex(2), Level(200))));
+}
+
+#[test]
+fn replica_applies_no_log_whose_rules_it_lacks() {
+    let config = config_for(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
+    let config = NodeConfig { level: Level(6), ..config };
+    let mesh = Mesh::new([
+        Node::found_mesh(config, Instant::ZERO, TODAY, "shop".parse().unwrap()).unwrap()
+    ]);
+    assert_eq!(mesh.hosts[0].peer.replica().stopped_at(), Some((LogIndex(2), Level(6))));
 }

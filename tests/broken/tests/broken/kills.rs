@@ -70,7 +70,7 @@ fn roll_out(
         inject_fault(mesh, index);
     }
     assert_eq!(deploy.wait().unwrap().code(), Some(0));
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
     mesh.assert_version(&version);
 }
 
@@ -163,10 +163,11 @@ fn transfer_completes_if_seed_dies_after_sending_each_chunk_once() {
     mesh.settle();
     let source = mesh.release("v2", "");
     std::fs::write(format!("{source}/big"), pseudo_random_bytes(40 << 20)).unwrap();
-    let mut seeding = mesh.command(0, &["seed", &source, "--version", "v2"]).spawn().unwrap();
+    let mut seeding =
+        mesh.command(0, &["release", "seed", &source, "--version", "v2"]).spawn().unwrap();
     wait("the seed has sent each chunk once", || mesh.is_frozen(0).then_some(()));
     let is_staged = |mesh: &TestMesh, index| {
-        let releases = mesh.json(index, "releases")?;
+        let releases = mesh.json(index, "release list")?;
         let found = releases.as_array()?.iter().find(|it| it["version"] == "v2")?;
         (found["staged_here"] == true).then_some(())
     };
@@ -200,7 +201,7 @@ fn seed_killed_between_chunks_and_manifest_leaves_no_release() {
     });
     mesh.kill_daemon(0);
     assert!(!first.wait().unwrap().success());
-    assert_eq!(mesh.json(1, "releases").unwrap().as_array().unwrap().len(), 1);
+    assert_eq!(mesh.json(1, "release list").unwrap().as_array().unwrap().len(), 1);
 
     mesh.start_daemon(0);
     mesh.settle();

@@ -119,7 +119,7 @@ fn migrate(
     mesh.start_daemon(index);
     mesh.settle();
     let other = (index + 1) % mesh.nodes.len();
-    let wait_args = ["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"];
+    let wait_args = ["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"];
     let output = mesh.cli(other, &wait_args);
     let is_unclear = output.code == 4;
     if is_unclear {

@@ -106,7 +106,7 @@ fn failed_behind_a_slow_balancer(mutant: Option<&str>) -> Option<u64> {
         None => drop(mesh.wait_for_blocker(0)),
     }
     balancer.haproxy.send_command(&format!("set server web/{} state ready", first.name));
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait"]).assert_code(0);
     Some(client.finish().failed)
 }
 
@@ -137,7 +137,7 @@ fn most_down_after_a_holder_is_removed(mutant: Option<&str>) -> usize {
     mesh.deploy("v1");
     let (leader, prober) = (mesh.leader(), PortProber::start(&mesh.ports()));
     let source = mesh.release("v2", "slow");
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    mesh.cli(0, &["release", "seed", &source, "--version", "v2"]).assert_code(0);
     mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
     // No server follows the first one before it is ready, so the first one must not be the one that
     // is lost.
@@ -146,7 +146,7 @@ fn most_down_after_a_holder_is_removed(mutant: Option<&str>) -> usize {
     let free: Vec<_> = (1..12).filter(|index| !mesh.is_voter(*index)).collect();
     // Check the permit as well: a service that is only slow to answer looks the same.
     let lost = wait("a holder's service is down", || {
-        let permits = mesh.json(leader, "permits")?;
+        let permits = mesh.json(leader, "permit list")?;
         let begun = permits.as_array()?.iter().filter(|permit| permit["begun"] == true);
         let holders: Vec<_> = begun.map(|permit| permit["node"].clone()).collect();
         let down = |index: &usize| {
@@ -158,7 +158,7 @@ fn most_down_after_a_holder_is_removed(mutant: Option<&str>) -> usize {
     mesh.kill_daemon(lost);
     mesh.kill_all_processes(lost);
     let name = mesh.nodes[lost].name.clone();
-    mesh.cli(leader, &["nodes", "remove", &name]).assert_code(0);
+    mesh.cli(leader, &["server", "remove", &name]).assert_code(0);
     // The mutant measures a permit's age in log entries, so add some.
     for seconds in 1..=12 {
         let healthy = format!("{seconds}00ms");

@@ -18,13 +18,12 @@ fn deploy_until(mesh: &mut TestMesh, version: &str, step: &str) -> usize {
 }
 
 fn wait_for_end(mesh: &TestMesh, code: i32) {
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
-        .assert_code(code);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(code);
 }
 
 fn wait_for_no_permits(mesh: &TestMesh) {
     wait("no permit is open", || {
-        let permits = mesh.json(0, "permits")?;
+        let permits = mesh.json(0, "permit list")?;
         permits.as_array()?.is_empty().then_some(())
     });
 }
@@ -57,7 +56,7 @@ fn a_rollback_at_any_step_ends_in_the_old_version() {
     let prober = PortProber::start(&mesh.ports());
     for (version, step) in [("v1", "Begun"), ("v2", "Drained"), ("v3", "Started")] {
         let index = deploy_until(&mut mesh, version, step);
-        mesh.cli(0, &["rollout", "rollback", "-g", "web", "--no-wait"]).assert_code(0);
+        mesh.cli(0, &["rollback", "-g", "web", "--no-wait"]).assert_code(0);
         mesh.thaw(index);
         wait_for_end(&mesh, 3);
         mesh.assert_version("v0");
@@ -92,7 +91,8 @@ fn one_of_two_concurrent_deploys_is_rejected() {
     let mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
     for version in ["v2", "v3"] {
-        mesh.cli(0, &["seed", &mesh.release(version, ""), "--version", version]).assert_code(0);
+        mesh.cli(0, &["release", "seed", &mesh.release(version, ""), "--version", version])
+            .assert_code(0);
     }
     let deploy =
         |index, version| mesh.command(index, &["deploy", version, "-g", "web", "--no-wait"]);
@@ -121,7 +121,7 @@ fn lowering_cap_below_open_permits_revokes_none_and_grants_none() {
     }
     mesh.settle();
     // A rollback to a proven release updates two nodes at once from the beginning.
-    mesh.cli(0, &["rollout", "rollback", "-g", "web", "--to", "v1", "--no-wait"]).assert_code(0);
+    mesh.cli(0, &["rollback", "-g", "web", "--to", "v1", "--no-wait"]).assert_code(0);
     wait("both are at their step", || {
         holders.iter().all(|index| mesh.is_frozen(*index)).then_some(())
     });
@@ -130,7 +130,7 @@ fn lowering_cap_below_open_permits_revokes_none_and_grants_none() {
     let mut others = mesh.ports();
     others.retain(|port| !holders.iter().any(|index| mesh.nodes[*index].service_port == *port));
     let prober = PortProber::start(&others);
-    let open = mesh.json(0, "permits").unwrap().as_array().unwrap().len();
+    let open = mesh.json(0, "permit list").unwrap().as_array().unwrap().len();
     assert_eq!(open, 2, "nothing is taken back");
     for index in holders {
         mesh.thaw(index);
@@ -149,7 +149,7 @@ fn rollout_completes_if_members_change_while_a_permit_is_open() {
     let removed = (1..index).find(|index| !mesh.is_voter(*index)).unwrap();
     let name = mesh.nodes[removed].name.clone();
     mesh.kill_daemon(removed);
-    mesh.cli(0, &["nodes", "remove", &name]).assert_code(0);
+    mesh.cli(0, &["server", "remove", &name]).assert_code(0);
     mesh.renew_token(0, &[]); // the removal has withdrawn the old one
     let added = mesh.add_node();
     wait("the group has the new one", || {

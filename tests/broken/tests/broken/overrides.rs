@@ -38,7 +38,7 @@ fn suggested_command(reason: &str) -> Vec<&str> {
 }
 
 fn only_permit(mesh: &TestMesh) -> Value {
-    let permits = mesh.json(0, "permits").unwrap();
+    let permits = mesh.json(0, "permit list").unwrap();
     let [permit] = permits.as_array().unwrap().as_slice() else { panic!("{permits}") };
     permit.clone()
 }
@@ -61,7 +61,7 @@ fn lost_holder_is_reported_and_admin_overrides_its_permit() {
     assert!(refused.code != 0 && refused.stderr.contains("fenced"), "{refused:?}");
     assert_eq!(only_permit(&mesh), held, "an override that states nothing closes nothing");
     mesh.cli(0, &args).assert_code(0);
-    assert_eq!(mesh.json(0, "permits").unwrap(), serde_json::json!([]));
+    assert_eq!(mesh.json(0, "permit list").unwrap(), serde_json::json!([]));
     let audit = mesh.cli(0, &["audit"]).assert_code(0).stdout;
     assert!(audit.contains("stating that its node is fenced: WHY"), "{audit}");
 
@@ -69,7 +69,7 @@ fn lost_holder_is_reported_and_admin_overrides_its_permit() {
     // it.
     let reason = wait_for_blocker(&mesh, "quarantine").replace("NODE", "n4");
     mesh.cli(0, &suggested_command(&reason)).assert_code(0);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
     assert!(prober.finish().max_down <= 1);
 }
 
@@ -90,14 +90,14 @@ fn removed_holder_counts_until_declared_fenced() {
     let mut others = mesh.ports();
     others.remove(index);
     let watched = PortProber::start(&others);
-    mesh.cli(0, &["nodes", "remove", &mesh.nodes[index].name]).assert_code(0);
+    mesh.cli(0, &["server", "remove", &mesh.nodes[index].name]).assert_code(0);
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(watched.finish().ever_down, 0, "its permit is as good as before");
     let permit = only_permit(&mesh)["id"].as_str().unwrap().to_owned();
     let statement = ["--fenced", "--reason", "it is powered off"];
     let prober = PortProber::start(&others);
     mesh.cli(0, &[&["rollout", "override", &permit][..], &statement].concat()).assert_code(0);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
     for port in &others {
         assert_eq!(probe(*port).as_deref(), Some("v2"));
     }

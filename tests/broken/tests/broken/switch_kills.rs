@@ -67,7 +67,7 @@ fn roll_out(trial: &mut LoadTest, step: &str, kill: impl Fn(&mut LoadTest, &str)
     let mesh = &trial.mesh;
     mesh.thaw(FROZEN_NODE);
     let view = wait("the rollout ends", || {
-        mesh.json(0, "rollout status -g web")
+        mesh.json(0, "rollout show -g web")
             .filter(|view| view["over"] == true && view["version"] == step)
     });
     eprintln!("{step}: {}", view["phase"]);

@@ -87,7 +87,7 @@ impl Follower {
 
     fn spawn(mesh: &TestMesh, at: usize, command: &mut Command) -> Self {
         let log = std::fs::File::create(mesh.dir().join(format!("follower-{at}"))).unwrap();
-        command.args(["-g", "web", "--foreground", "--token-file"]).arg(token_file(mesh));
+        command.args(["-g", "web", "--foreground", "--github-token-file"]).arg(token_file(mesh));
         let child =
             command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn();
         Self(child.unwrap())
@@ -116,9 +116,9 @@ fn token_file(mesh: &TestMesh) -> PathBuf {
 }
 
 fn give_second_server_a_release_key(mesh: &mut TestMesh) {
-    let create = ["credential", "new", "n2", "--all-services", "--all-groups"];
+    let create = ["key", "new", "n2", "--all-services", "--all-groups"];
     let key = mesh.cli(0, &create).assert_code(0).stdout;
-    run_with_input(&mut mesh.command(1, &["credential", "use"]), &key).assert_code(0);
+    run_with_input(&mut mesh.command(1, &["key", "use"]), &key).assert_code(0);
     mesh.kill_daemon(1);
     mesh.start_daemon(1);
     mesh.settle();
@@ -147,7 +147,7 @@ fn webhook_port_in_the_guide_does_not_collide_with_the_daemon() {
     let guide = include_str!("../../../../docs/reference/releases.md");
     let port = guide.split_once("--webhook 0.0.0.0:").unwrap().1.split('`').next().unwrap();
     let mut example = Command::new(baton());
-    let config = run(example.args(["node", "--example-config"])).assert_code(0).stdout;
+    let config = run(example.args(["config", "example", "node.toml"])).assert_code(0).stdout;
     assert!(config.contains(":7403") && !config.contains(&format!(":{port}")), "{port}: {config}");
 }
 
@@ -251,7 +251,7 @@ const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
 fn deploy_asset(mesh: &TestMesh, api: &FakeGithub, tag: &str, options: &[&str]) -> ExitOutput {
     let (source, address) = (address(api, tag), format!("http://{}/api/v3", api.address));
     let mut command = mesh.command(0, &["deploy", &source, "-g", "web", "--api", &address]);
-    run(command.arg("--token-file").arg(token_file(mesh)).args(options))
+    run(command.arg("--github-token-file").arg(token_file(mesh)).args(options))
 }
 
 /// Packs a release into an archive, below a directory as GitHub does.
@@ -279,7 +279,7 @@ fn an_asset_of_a_release_is_deployed_and_only_the_api_gets_the_token() {
     mesh.assert_version("1");
     deploy_asset(&mesh, &api, "", &["--asset", "shop-*.tar.gz"]).assert_code(0);
     mesh.assert_version("2");
-    let releases = mesh.json(1, "releases").unwrap();
+    let releases = mesh.json(1, "release list").unwrap();
     let versions: Vec<_> = releases.as_array().unwrap().iter().map(|it| &it["version"]).collect();
     assert_eq!(versions, ["v1", "v2"]);
     assert_eq!(releases[0]["origin"]["commit"], COMMIT);
@@ -338,7 +338,7 @@ fn a_damaged_or_malicious_asset_changes_nothing() {
         let refused = deploy_asset(&mesh, &api, "#v1", &["--asset", name]).assert_code(2).stderr;
         assert!(refused.contains(reason), "{refused}");
     }
-    assert_eq!(mesh.json(0, "releases").unwrap(), json!([]));
+    assert_eq!(mesh.json(0, "release list").unwrap(), json!([]));
 
     // `--sha256` overrides the checksum that GitHub reports.
     let sum = run(Command::new("sha256sum").arg(&good)).assert_code(0).stdout;

@@ -185,20 +185,17 @@ fn rejected_notification_does_not_block_later_ones() {
 }
 
 #[test]
-fn mail_without_a_login_uses_starttls_wherever_that_works() {
+fn mail_is_not_sent_in_plain_text_after_a_failed_starttls() {
     let (mut mesh, port) = (TestMesh::start(1, "1"), free_port());
     let mail = "[notifications.mail]\nemail = ['ann@example.org']\nfrom = 'baton@example.org'";
     mesh.add_config(0, &format!("{mail}\nsmtp = 'smtp://localhost:{port}'\n"));
     mesh.settle();
-    for (kind, warnings) in [("relay", 0), ("broken", 1)] {
+    for (kind, code) in [("relay", 0), ("broken", 1)] {
         let Some(_server) = start_mail_server(&mesh, port, kind) else { return };
-        mesh.cli(0, &["notify"]).assert_code(0);
-        wait("the e-mail", || matching_lines(&mesh, "inbox", "is testing").pop());
-        assert_eq!(
-            matching_lines(&mesh, "n1/log", "the mail is not encrypted").len(),
-            warnings,
-            "{kind}"
-        );
+        assert_eq!(mesh.cli(0, &["notify"]).code.min(1), code, "{kind}");
+        if code == 0 {
+            wait("the e-mail", || matching_lines(&mesh, "inbox", "is testing").pop());
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use baton_base::id::GroupName;
 use baton_host::nginx::custom_directives::CustomDirectives;
 use baton_host::nginx::site_rules::SiteIncludes;
 use baton_host::nginx::site_settings::HopSettings;
-use baton_host::site::{SiteEdition, SiteKind};
+use baton_host::site::SiteKind;
 use baton_provision::provisioning::file_site::FileSite;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::{GroupDomains, GroupKind};
@@ -230,7 +230,7 @@ fn balancer_files(group: &GroupName, chain: &ProxyChain, root: &Path) -> Files {
         },
         cdn: chain.cdn.clone(),
         is_default_server: chain.balancer == ChainBalancer::DefaultSite,
-        edition: SiteEdition::Second,
+        edition: Default::default(),
     };
     let site = ManagedSite::empty(&grant).with_grant(group, &grant);
     let mut site = ManagedSite { has_ipv6: false, has_http2_directive: false, ..site };

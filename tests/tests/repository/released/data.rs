@@ -9,16 +9,13 @@ use baton_base::codec;
 use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
-use baton_base::limits::LOG_TAIL_ENTRIES;
-use baton_base::machine::Machine as _;
-use baton_base::time::Instant;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{ReleaseFile, Store};
-use baton_mesh::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
+use baton_mesh::consensus::StoredLog;
 use baton_mesh::trust::credential::{Permission, Signer};
 use baton_mesh::trust::token::{JoinToken, TokenError};
 use baton_node::state_db::{STATE_FILE, read_copy as read_state};
-use baton_protocol::node::Node;
+use baton_protocol::node::{Migration, Node};
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::rollout::RolloutPhase;
@@ -57,6 +54,7 @@ fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 /// Compares a cluster state, and the releases of `web1`, with the recorded output of the released
 /// binary.
 fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
+    assert_eq!(codec::decode_large(&codec::encode(cluster)).as_ref(), Ok(cluster));
     for (name, group) in cluster.groups() {
         let printed = GroupDocument::from_toml(&cluster.document(name).to_toml()).unwrap();
         let replacement = cluster
@@ -66,15 +64,6 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
                 String::new(),
             )
             .unwrap();
-        // From level 6 on, the command itself goes into the log, so only the comparison below
-        // applies.
-        if cluster.level() < Level::SIXTH {
-            assert_eq!(
-                cluster.commands_for(&replacement),
-                Ok(Vec::new()),
-                "its own document changes {name}"
-            );
-        }
         assert_eq!(
             (replacement.definition, &replacement.policy),
             (group.settings.definition.clone().unwrap_or_default(), &group.policy)
@@ -229,6 +218,23 @@ fn format_7_groups_keep_their_affinity_activation_and_plain_releases() {
 fn assert_opens_intact(frozen: &ReleasedData) {
     for server in ["web1", "web2", "lb1"] {
         let dir = frozen.data_dir(server);
+        let (state, before) = (read_state(&dir.join(STATE_FILE)).unwrap(), contents(&dir));
+        assert_eq!(*state[&DiskKey::ClusterState], codec::encode(&stored_cluster_state(&dir)));
+        let format = stored_cluster_state(&dir).level();
+        if format < Level::PREVIOUS {
+            assert!(run_on(&dir, &["daemon"]).assert_code(4).stderr.contains("baton migrate"));
+            assert!(contents(&dir) == before);
+            run_on(&dir, &["migrate"]).assert_code(0);
+            assert_eq!(
+                read_state(&dir.join(format!("format-{format}/{STATE_FILE}"))).unwrap(),
+                state
+            );
+        }
+        let migrated = contents(&dir);
+        assert!(
+            run_on(&dir, &["migrate"]).assert_code(0).stdout.contains("present format already")
+        );
+        assert!(contents(&dir) == migrated);
         Node::check_disk(&read_state(&dir.join(STATE_FILE)).unwrap()).unwrap();
         assert_eq!(
             keys::load_signer(&dir, mesh_file(&dir).mesh).unwrap().is_some(),
@@ -247,79 +253,75 @@ fn assert_opens_intact(frozen: &ReleasedData) {
     Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true, &|_| None).unwrap();
 }
 
-/// Returns the log of `web1` from its first entry up to the stored state, and that state's bytes.
-fn stored_log(frozen: &ReleasedData) -> (Vec<CommittedEntry>, Vec<u8>) {
-    let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
-    let last = stored_cluster_state(&frozen.data_dir("web1")).applied();
-    let config = VoterConfig::with_snapshot_interval(1, LOG_TAIL_ENTRIES);
-    let (mut log, mut voter) = (Vec::new(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
-    while let Some(output) = voter.poll_output() {
-        match output {
-            Output::Persist(batch) => voter.handle(Instant::ZERO, Input::Persisted(batch.token)),
-            Output::Committed { index, entry, .. } if index <= last => log.push(entry),
-            _ => {}
+/// This pins the rules that an upgrade needs, including the wording of the audit log.
+#[test]
+fn log_of_the_previous_release_gives_the_same_state_byte_for_byte() {
+    let dir = ReleasedData::unpack(FORMAT_7_COMMIT);
+    let (disk, stored) = (
+        read_state(&dir.data_dir("web1").join(STATE_FILE)).unwrap(),
+        stored_cluster_state(&dir.data_dir("web1")),
+    );
+    let (mut cluster, tails) = (ClusterState::default(), tempfile::tempdir().unwrap());
+    for (index, entry) in &StoredLog::read(&disk).unwrap().entries[..stored.applied().0 as usize] {
+        cluster.apply(*index, entry);
+        if [1, 2, 4, 8, 16, 32, 64].contains(&(stored.applied().0 - index.0)) {
+            std::fs::write(tails.path().join(index.to_string()), codec::encode(&cluster)).unwrap();
         }
     }
-    // A voter persists that an entry is committed only when it stores the next entry.
-    if (log.len() as u64) < last.0 {
-        let entry: LogEntry = codec::decode(&disk[&DiskKey::Entry(last)]).unwrap();
-        log.push(CommittedEntry::Command(entry.command().unwrap().to_vec()));
+    let archive = Path::new(DIRECTORY).join(FORMAT_7_COMMIT).join("tails.tar.gz");
+    if !archive.exists() && std::env::var_os("BATON_FREEZE_TAILS").is_some() {
+        run(Command::new("tar").arg("-czf").arg(archive).arg("-C").arg(tails.path()).arg("."))
+            .assert_code(0);
     }
-    (log, disk[&DiskKey::ClusterState].to_vec())
+    assert_eq!(cluster.level(), Level::PREVIOUS);
+    assert_eq!(codec::encode(&cluster), *disk[&DiskKey::ClusterState]);
 }
 
-/// Applies the entries of `log` that `cluster` does not have yet.
-fn replay(mut cluster: ClusterState, log: &[CommittedEntry]) -> ClusterState {
-    for entry in &log[cluster.applied().0 as usize..] {
-        cluster.apply(cluster.applied().next(), entry);
-    }
-    cluster
-}
-
-/// This pins the rules of each released level, including the wording of the audit log.
-#[test]
-fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
-    for (level, commit) in (2..).zip(&COMMITS[1..]) {
-        let (log, stored_state) = stored_log(&ReleasedData::unpack(commit));
-        let cluster = replay(ClusterState::default(), &log);
-        assert_eq!(cluster.level(), Level(level));
-        assert_eq!(codec::encode(&cluster), stored_state);
-    }
+/// Returns what users see of a state. Today's rules record more about the entries of a tail.
+fn facts(cluster: &ClusterState) -> String {
+    let groups = cluster.groups().iter().map(|(name, it)| {
+        let rollouts =
+            it.rollouts.iter().map(|it| (it.id, it.release, std::mem::discriminant(&it.phase)));
+        let members = it.members.iter().map(|(node, it)| (*node, it.state, it.running));
+        let document = GroupDocument { generation: None, ..cluster.document(name) };
+        let variables = it.settings.revision(it.settings.in_force);
+        (
+            document,
+            it.stable,
+            &it.completed,
+            Vec::from_iter(rollouts),
+            Vec::from_iter(members),
+            variables,
+        )
+    });
+    let audit = Vec::from_iter(cluster.audit().tail().map(|it| (it.index, it.rejection.is_some())));
+    let (members, releases) = (cluster.members().keys(), cluster.releases().keys());
+    format!("{:#?}", (Vec::from_iter(groups), members, releases, cluster.permits(), audit))
 }
 
 /// A daemon saves its state seconds after its log, so a stopped one usually has such a tail.
 #[test]
-fn frozen_states_with_an_unapplied_tail_lead_to_the_recorded_state() {
-    for commit in &COMMITS[1..] {
+fn migration_applies_the_tail_of_the_log() {
+    for commit in &COMMITS[..6] {
         let frozen = ReleasedData::unpack(commit);
-        let (log, stored_state) = stored_log(&frozen);
-        let archive = Path::new(DIRECTORY).join(commit).join("tails.tar.gz");
-        let states = tempfile::tempdir().unwrap();
-        let tar = |mode| {
-            run(Command::new("tar")
-                .args([mode])
-                .arg(&archive)
-                .arg("-C")
-                .arg(states.path())
-                .arg("."))
-        };
-        if !archive.exists() && std::env::var_os("BATON_FREEZE_TAILS").is_some() {
-            for tail in [1, 2, 4, 8, 16, 32, log.len() / 2] {
-                let state = replay(ClusterState::default(), &log[..log.len() - tail]);
-                let path = states.path().join(state.applied().to_string());
-                std::fs::write(path, codec::encode(&state)).unwrap();
-            }
-            tar("-czf").assert_code(0);
-        }
-        tar("-xzf").assert_code(0);
-        let states = contents(states.path());
-        assert!(states.len() >= 6, "{commit}");
-        for (path, bytes) in states {
-            let earlier_state: ClusterState = codec::decode_large(&bytes).unwrap();
-            assert!(earlier_state.applied().0 < log.len() as u64, "{commit}: {path}");
+        let mut disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
+        let is_format_1 = *commit == FORMAT_1_COMMIT;
+        let recorded = Migration::new(&disk, is_format_1, false).unwrap().unwrap().state;
+        for (name, state) in frozen.earlier_states() {
+            disk.insert(DiskKey::ClusterState, state.into());
+            let migration = Migration::new(&disk, is_format_1, false).unwrap().unwrap();
+            assert!(!migration.tail.is_empty());
+            let (found, expected) = (facts(&migration.state), facts(&recorded));
+            let difference = found.lines().zip(expected.lines()).position(|(a, b)| a != b);
+            let around = |text: &str| {
+                Vec::from_iter(text.lines().skip(difference.unwrap().saturating_sub(6)).take(9))
+                    .join("\n")
+            };
             assert!(
-                codec::encode(&replay(earlier_state, &log)) == stored_state,
-                "{commit}: {path}"
+                difference.is_none(),
+                "{commit} from {name}:\n{}\n\n{}",
+                around(&found),
+                around(&expected)
             );
         }
     }
@@ -331,9 +333,9 @@ fn format_1_data_is_migrated_intact_and_old_files_are_kept() {
     for server in ["web2", "web1", "lb1"] {
         let dir = frozen.data_dir(server);
         let before = contents(&dir);
-        assert!(run_on(&dir, &["node"]).assert_code(4).stderr.contains("baton migrate"));
+        assert!(run_on(&dir, &["daemon"]).assert_code(4).stderr.contains("baton migrate"));
         let output = run_on(&dir, &["migrate"]).assert_code(0).stdout;
-        assert!(output.contains("Not carried over:\n  join tokens"), "{output}");
+        assert!(output.contains("Not carried over: the texts of join tokens"), "{output}");
         let after: Vec<_> = contents(&dir).into_values().collect();
         for (path, _) in before.iter().filter(|(_, bytes)| !after.contains(bytes)) {
             assert!(path.ends_with("/record"), "{path} is lost");
@@ -345,23 +347,29 @@ fn format_1_data_is_migrated_intact_and_old_files_are_kept() {
                 .contains("has the present format already")
         );
     }
-    let inherited = std::fs::read(frozen.data_dir("web1").join("inherited")).unwrap();
-    assert_state_intact(&frozen, &codec::decode_large(&inherited).unwrap());
+    let cluster = stored_cluster_state(&frozen.data_dir("web1"));
+    assert_state_intact(&frozen, &cluster);
+    assert_eq!(Vec::from_iter(cluster.tokens().map(|(_, it)| it.admitted_count)), [2]);
     assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap_err(), TokenError::FormatV1);
 }
 
-/// The file `mesh` is written last, so this is the state after a crash just before the end.
+/// These files are replaced last, in this order. So a crash leaves the old versions of the last ones.
 #[test]
 fn an_interrupted_migration_can_be_repeated() {
-    let frozen = ReleasedData::unpack(FORMAT_1_COMMIT);
-    let dir = frozen.data_dir("web1");
-    run_on(&dir, &["migrate"]).assert_code(0);
-    std::fs::copy(dir.join("format-1/mesh"), dir.join("mesh")).unwrap();
-    run_on(&dir, &["migrate"]).assert_code(0);
-    assert_state_intact(
-        &frozen,
-        &codec::decode_large(&std::fs::read(dir.join("inherited")).unwrap()).unwrap(),
-    );
+    for (commit, files) in [
+        (FORMAT_1_COMMIT, &["format-1/mesh"][..]),
+        (FORMAT_1_COMMIT, &["format-1/state.redb", "format-1/mesh"]),
+        (FORMAT_6_COMMIT, &["format-6/state.redb"]),
+    ] {
+        let frozen = ReleasedData::unpack(commit);
+        let dir = frozen.data_dir("web1");
+        run_on(&dir, &["migrate"]).assert_code(0);
+        for file in files.iter().map(|it| dir.join(it)) {
+            std::fs::copy(&file, dir.join(file.file_name().unwrap())).unwrap();
+        }
+        run_on(&dir, &["migrate"]).assert_code(0);
+        assert_state_intact(&frozen, &stored_cluster_state(&dir));
+    }
 }
 
 /// Released versions have no file `voters`, so their founder knows nobody to fetch its state from.
@@ -369,7 +377,7 @@ fn an_interrupted_migration_can_be_repeated() {
 fn damaged_or_newer_state_is_reported_and_left_untouched() {
     for commit in COMMITS {
         let (command, damage_code) =
-            if commit == FORMAT_1_COMMIT { ("migrate", 1) } else { ("node", 4) };
+            if commit == FORMAT_1_COMMIT { ("migrate", 1) } else { ("daemon", 4) };
         let frozen = ReleasedData::unpack(commit);
         let dir = frozen.data_dir("web1");
         let (path, mut disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());

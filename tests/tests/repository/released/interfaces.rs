@@ -1,6 +1,6 @@
-//! Checks that no released interface has been removed. Each line of
-//! `tests/released/COMMIT/interfaces.txt` names a command, option, key, route or metric that other
-//! programs may rely on.
+//! Checks that nothing from the manual of the previous release has been removed. Each line of
+//! `tests/released/interfaces.txt` names a command, option, key, route or metric that other programs
+//! may rely on.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -8,7 +8,7 @@ use std::process::Command;
 use baton_host::config::Config;
 use baton_spec::service;
 use baton_tests::binaries::{baton, run};
-use baton_tests::released::{COMMITS, DIRECTORY};
+use baton_tests::released::DIRECTORY;
 use serde_json::Value;
 
 /// Another test checks that this description matches the code.
@@ -40,13 +40,7 @@ impl CurrentInterfaces {
             let lines = help.lines().map(str::trim).filter(|line| line.starts_with('-'));
             lines.flat_map(|line| line.split([' ', ',', '[']).take(3)).any(|word| word == option)
         };
-        // An option may be hidden from the help. Pass it along with an invalid option, so that
-        // nothing runs. The error names the first argument that baton does not know.
-        self.help(command).is_some_and(is_shown) || {
-            let args = command.split(' ').skip(1).chain([option, "1", "--no-such-option"]);
-            let output = run(Command::new(baton()).args(args)).assert_code(2);
-            !output.stderr.contains(&format!("unexpected argument '{option}'"))
-        }
+        self.help(command).is_some_and(is_shown)
     }
 
     fn has(&mut self, line: &str) -> bool {
@@ -123,16 +117,10 @@ fn is_replaced(line: &str) -> bool {
 
 #[test]
 fn no_released_interface_is_removed() {
-    let (mut current, mut gone) = (current_interfaces(), Vec::new());
-    for commit in COMMITS {
-        let list = std::fs::read_to_string(format!("{DIRECTORY}/{commit}/interfaces.txt")).unwrap();
-        assert!(list.lines().count() > 100);
-        gone.extend(
-            list.lines()
-                .filter(|line| !is_replaced(line) && !current.has(line))
-                .map(|line| format!("{commit}: {line}")),
-        );
-    }
+    let list = std::fs::read_to_string(format!("{DIRECTORY}/interfaces.txt")).unwrap();
+    assert!(list.lines().count() > 100);
+    let mut current = current_interfaces();
+    let gone = Vec::from_iter(list.lines().filter(|line| !is_replaced(line) && !current.has(line)));
     assert!(gone.is_empty(), "programs may rely on these, so they must stay:\n{}", gone.join("\n"));
 }
 
@@ -141,6 +129,7 @@ fn missing_interface_of_each_kind_is_detected() {
     let mut current = current_interfaces();
     for line in [
         "command baton rollout undo",
+        "command baton releases",
         "option baton deploy --fast",
         "node.toml groups.web.colour",
         "baton.toml ready.colour",

@@ -55,7 +55,7 @@ fn built_release_starts_after_adding_persist_and_leaving_servers_list_their_data
             && !left.contains("can be deleted"),
         "{left}"
     );
-    web.wait_for("! baton nodes | grep -q web3 && baton status | grep -q 'any 1 may fail'");
+    web.wait_for("! baton server list | grep -q web3 && baton status | grep -q 'any 1 may fail'");
     let removed = run_logged(web, "baton server remove web2", 0);
     assert!(
         removed.contains("web2 holds data") && removed.contains("/web/uploads (web)"),
@@ -88,7 +88,8 @@ fn data_in_the_service_home_is_reported_but_caches_are_not() {
     assert!(is_reported("baton group show") && is_reported("baton server add dev@web3"));
     write("web3", ".cache");
     assert!(run_logged(&lab["web3"], "baton leave", 0).contains("can be deleted"));
-    lab["web1"].wait_for("! baton nodes | grep -q web3 && baton status | grep -q 'any 1 may fail'");
+    lab["web1"]
+        .wait_for("! baton server list | grep -q web3 && baton status | grep -q 'any 1 may fail'");
     assert!(is_reported("baton --ssh dev@web2 leave"));
 }
 

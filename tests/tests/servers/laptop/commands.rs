@@ -184,8 +184,8 @@ fn logs_follow_all_servers_slots_and_workers_and_need_an_authorized_key() {
     assert_contains_all(&run_as_user(laptop, "baton logs -n 3", 0), &[" web1 ", " web2 "]);
     for form in [
         "baton logs --server web2",
-        "baton logs --on dev@web2",
-        "cd / && BATON_REMOTE=web1 baton logs --node dev@web2",
+        "baton logs --server dev@web2",
+        "cd / && BATON_REMOTE=web1 baton logs --server dev@web2",
     ] {
         let lines: Vec<String> =
             serde_json::from_str(&run_as_user(laptop, &format!("{form} -n 2 -o json"), 0)).unwrap();

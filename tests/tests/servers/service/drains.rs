@@ -38,14 +38,14 @@ impl SlowUpload {
 /// the service would otherwise have been killed.
 fn assert_restart_waits_for(lab: &Lab, uploads: Vec<SlowUpload>) {
     baton(lab, "restart -g web --no-wait", 0);
-    wait("a drain", || (json(&lab["web1"], "permits")?[0]["begun"] == true).then_some(()));
+    wait("a drain", || (json(&lab["web1"], "permit list")?[0]["begun"] == true).then_some(()));
     // A drain without open requests takes up to 3 s, and the service then has 2 s to stop.
     std::thread::sleep(Duration::from_secs(8));
     for upload in uploads {
         let response = upload.finish();
         assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("abcd"), "{response:?}");
     }
-    let output = baton(lab, "rollout status -g web --wait", 0).stdout;
+    let output = baton(lab, "rollout show -g web --wait", 0).stdout;
     assert!(!output.contains("still open"), "{output}");
 }
 
@@ -67,7 +67,7 @@ fn open_connections_end_with_the_timeout_and_are_counted() {
     with_two_connections("deploy ./build -g web --version v2");
     assert_version(&lab, "v2");
     with_two_connections("restart -g web");
-    with_two_connections("rollout rollback -g web");
+    with_two_connections("rollback -g web");
     assert_version(&lab, "v1");
     with_two_connections("guard -- true");
 }

@@ -28,13 +28,13 @@ fn hooks_run_at_each_step_and_a_failing_hook_blocks_its_step() {
     build(&lab, "v2", DRAIN);
     baton(&lab, "deploy ./build -g web --version v2 --no-wait", 0);
     wait("the rollout names the hook that blocks it", || {
-        let view = json(&lab["web1"], "rollout status -g web")?;
+        let view = json(&lab["web1"], "rollout show -g web")?;
         let reason = view["reason"].as_str().filter(|_| view["phase"] == "blocked")?;
         reason.contains("the hook after_ready failed: exit code 7: hello | no route").then_some(())
     });
     server.wait_for("journalctl --unit baton | grep 'output=.hello'");
     set("after_ready", "");
-    baton(&lab, "rollout status -g web --wait", 0);
+    baton(&lab, "rollout show -g web --wait", 0);
     let calls = server.shell(&format!("cat {SCRATCH_DIR}/calls")).stdout;
     let restart = "after_ready web2 web v1 v1\nbefore_drain web2 web v1 v1\nbefore_start web2 web v2 v2\nafter_ready web2 web v2 v2\n";
     assert!(calls.contains(restart), "{calls}");

@@ -34,7 +34,7 @@ fn tasks_run_once_before_and_after_a_rollout_also_on_the_first_deployment() {
     let Some(lab) = start(&["web1", "web2"], "") else { return };
     let tasks = task("migrate", "before", &append_script("$BATON_VERSION migrate"))
         + &task("clean", "after", &append_script("$BATON_VERSION clean"));
-    let key = baton(&lab, "credential new web2 --all-groups", 0).stdout;
+    let key = baton(&lab, "key new web2 --all-groups", 0).stdout;
     lab["web2"].put_file("/root/key", key);
     lab["web2"].output("baton key use <key");
     for version in ["v1", "v2"] {
@@ -43,7 +43,7 @@ fn tasks_run_once_before_and_after_a_rollout_also_on_the_first_deployment() {
         // A pipeline that is run again must not repeat the tasks.
         lab["web2"].output(&format!("baton deploy {version} -g web"));
     }
-    baton(&lab, "rollout rollback -g web --to v1", 0);
+    baton(&lab, "rollback -g web --to v1", 0);
     assert_eq!(ledger(&lab), ["v1 migrate", "v1 clean", "v2 migrate", "v2 clean"]);
     let audit = lab["web2"].output("baton audit");
     assert!(audit.contains("task migrate of web: succeeded"), "{audit}");
@@ -83,7 +83,7 @@ fn failed_task_pauses_the_rollout_until_an_admin_decides() {
     assert_eq!(ledger(&lab), ["migrate"]);
 
     let [again, done, abort] = exact_steps(GUIDE, "If a task fails");
-    let end = "rollout status -g web --wait";
+    let end = "rollout show -g web --wait";
     cause("rm");
     again.follow(&lab, 0);
     baton(&lab, end, 0);

@@ -91,7 +91,7 @@ fn import_on_new_servers_deploys_only_confirmed_releases_and_rejects_old_keys() 
     let files = old["web1"].output(
         "tar -c -C /var backups/acme.tar lib/baton/root.key lib/baton/signing.key | base64",
     );
-    let (index, releases) = (read_export_index(&old), json(&old["web1"], "releases"));
+    let (index, releases) = (read_export_index(&old), json(&old["web1"], "release list"));
     drop(old);
 
     let lab = start_servers().unwrap();
@@ -110,7 +110,7 @@ fn import_on_new_servers_deploys_only_confirmed_releases_and_rejects_old_keys() 
     follow.follow(&lab, 0);
     assert_served(&lab, "v2");
     assert_history(&lab, &index);
-    assert_superset(&releases, &json(web, "releases"), &["held_by", "staged_here"]);
+    assert_superset(&releases, &json(web, "release list"), &["held_by", "staged_here"]);
     web.output("baton rollback -g web --to v1");
     assert_served(&lab, "v1");
 
@@ -120,7 +120,7 @@ fn import_on_new_servers_deploys_only_confirmed_releases_and_rejects_old_keys() 
     assert!(rejection.contains("no key of this mesh"), "{rejection}");
     // With the old root key in place of the new one, nothing can be issued that the mesh accepts.
     web.output("cp old/lib/baton/root.key /var/lib/baton/root.key");
-    for args in ["token", "credential new thief --all-groups"] {
+    for args in ["token", "key new thief --all-groups"] {
         assert_ne!(web.shell(&format!("baton {args}")).code, 0, "{args}");
     }
 }

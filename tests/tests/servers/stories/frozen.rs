@@ -1,6 +1,8 @@
-//! Compatibility with the stored data of each released version. Servers start the current package
-//! on a frozen copy of that data, leave its paused rollout, and deploy a new release.
+//! Compatibility with the stored data of each released version. Servers migrate
+//! a frozen copy of that data, leave its paused rollout, and deploy a new release.
 
+use baton_base::disk::DiskKey;
+use baton_node::state_db::{self, STATE_FILE};
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
@@ -12,14 +14,31 @@ use serde_json::Value;
 
 use super::{UPGRADES, json};
 
+/// Installs the data, and migrates it. `web1`, the founder, has a tail of 8 entries or more to apply,
+/// and `web2` has none.
 fn restore(commit: &str) -> Option<Lab> {
     let (package, lab) = (debian_package(), Lab::start_three()?);
+    let frozen = ReleasedData::unpack(commit);
+    let state_file = frozen.data_dir("web1").join(STATE_FILE);
+    let mut disk = state_db::read_copy(&state_file).unwrap();
+    let states = Vec::from_iter(frozen.earlier_states().into_values());
+    disk.insert(DiskKey::ClusterState, states[states.len().saturating_sub(4)].as_slice().into());
+    state_db::replace(
+        &state_file,
+        disk.into_iter().map(|(key, value)| (key, Some(value))).collect(),
+    )
+    .unwrap();
     for server in lab.servers() {
         server.install_package(&package);
         server.copy_file(&ReleasedData::archive(commit), "/root/data.tar.gz");
         let name = &server.name;
         server.output(&format!("systemctl stop baton && tar -xzf data.tar.gz && cp -a {name}/. / && chmod 755 / && systemctl daemon-reload"));
     }
+    lab["web1"].copy_file(&state_file, "/var/lib/baton/state.redb");
+    if commit == FORMAT_1_COMMIT {
+        command(UPGRADES, "baton migrate").follow(&lab, 0);
+    }
+    lab.servers().iter().for_each(|server| _ = server.output("baton migrate"));
     Some(lab)
 }
 
@@ -36,11 +55,12 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
         else {
             panic!()
         };
-        assert_superset(&then.as_slice().into(), &now[..then.len()].into(), &[]);
+        // The entries of a tail have today's wording.
+        assert_superset(&then.as_slice().into(), &now[..then.len()].into(), &["what"]);
     }
-    assert_superset(&frozen.command_output("releases"), &json(web, "releases"), &["held_by"]);
-    assert_superset(&frozen.command_output("nodes"), &json(web, "nodes"), &["addresses"]);
-    assert_superset(&frozen.command_output("permits"), &json(web, "permits"), &["failure"]);
+    assert_superset(&frozen.command_output("releases"), &json(web, "release list"), &["held_by"]);
+    assert_superset(&frozen.command_output("nodes"), &json(web, "server list"), &["addresses"]);
+    assert_superset(&frozen.command_output("permits"), &json(web, "permit list"), &["failure"]);
     // The daemons have started before the services, and may not have noticed them yet.
     web.wait_for("baton group list -o json >groups && ! grep -q 'not by baton' groups");
     // A service learns its balancer's address only at its next start, as the upgrade steps say.
@@ -72,11 +92,11 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
             .iter()
             .for_each(|server| assert_eq!(server.output("curl -sf 127.0.0.1:8000"), version));
     };
-    web.output("baton rollout rollback -g web");
+    web.output("baton rollback -g web");
     assert_serves("v2");
-    web.output("baton rollout rollback -g web --to v1");
+    web.output("baton rollback -g web --to v1");
     assert_serves("v1");
-    web.output("baton get shop@v2 --to build && echo v5 >build/VERSION && baton deploy ./build -g web --version v5");
+    web.output("baton release get shop@v2 --to build && echo v5 >build/VERSION && baton deploy ./build -g web --version v5");
     assert_serves("v5");
 }
 
@@ -87,8 +107,8 @@ fn format_v2_data_still_works() {
     lab.servers()[..2].iter().for_each(|it| _ = it.output("systemctl start shop"));
     let frozen = ReleasedData::unpack(FORMAT_2_COMMIT);
     check_restored_mesh(&lab, &frozen);
-    assert_eq!(json(&lab["web1"], "level")["mesh"], 2);
-    lab["web1"].output("baton seed shop-v4.release");
+    assert_eq!(json(&lab["web1"], "level")["mesh"], 8);
+    lab["web1"].output("baton release seed shop-v4.release");
 }
 
 #[test]
@@ -97,7 +117,7 @@ fn format_v3_data_still_works_with_uploads() {
     lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
     lab.servers()[..2].iter().for_each(|it| _ = it.output("systemctl start shop"));
     check_restored_mesh(&lab, &ReleasedData::unpack(FORMAT_3_COMMIT));
-    assert_eq!(json(&lab["web1"], "level")["mesh"], 3);
+    assert_eq!(json(&lab["web1"], "level")["mesh"], 8);
     lab["web1"].output("baton rollback -g site");
     for server in &lab.servers()[..2] {
         assert_eq!(
@@ -109,7 +129,7 @@ fn format_v3_data_still_works_with_uploads() {
 }
 
 /// Restores a mesh that has these groups of processes, and checks the one behind nginx.
-fn check_restored_mesh_behind_nginx(commit: &str, level: u8, groups: &[&str]) -> Option<Lab> {
+fn check_restored_mesh_behind_nginx(commit: &str, groups: &[&str]) -> Option<Lab> {
     let lab = restore(commit)?;
     let (web, lb) = (&lab["web1"], &lab["lb1"]);
     lb.output("systemctl start nginx");
@@ -126,7 +146,7 @@ fn check_restored_mesh_behind_nginx(commit: &str, level: u8, groups: &[&str]) ->
     }
     web.wait_for("baton group list -o json >groups && grep -q '\"trouble\": *\"paused' groups && ! grep -q '\"trouble\": *\"unav' groups");
     check_restored_mesh(&lab, &ReleasedData::unpack(commit));
-    assert_eq!(json(web, "level")["mesh"], level);
+    assert_eq!(json(web, "level")["mesh"], if commit == FORMAT_7_COMMIT { 7 } else { 8 });
     assert_eq!(web.output("baton run -g api -- printenv TOKEN"), "hunter2-of-api");
     lb.wait_for("curl -sf 127.0.0.1 | grep -qx greeting-of-api");
     let reports = lab.servers()[..2]
@@ -139,18 +159,18 @@ fn check_restored_mesh_behind_nginx(commit: &str, level: u8, groups: &[&str]) ->
 
 #[test]
 fn format_v4_data_still_works_with_a_group_behind_nginx() {
-    check_restored_mesh_behind_nginx(FORMAT_4_COMMIT, 4, &["api"]);
+    check_restored_mesh_behind_nginx(FORMAT_4_COMMIT, &["api"]);
 }
 
 #[test]
 fn format_v5_data_still_works_with_domain_runtime_and_ci_key() {
-    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_5_COMMIT, 5, &["api", "chat"]) else {
+    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_5_COMMIT, &["api", "chat"]) else {
         return;
     };
     let (web, page) =
         (&lab["web2"], "curl -sfk --resolve wiki.example:443:127.0.0.1 https://wiki.example");
     assert_eq!(lab["lb1"].output(page), "w1");
-    web.output("baton level raise && baton restart -g chat");
+    web.output("baton restart -g chat");
     assert_eq!(web.output("curl -sf localhost:8300"), "of-release");
     web.output("baton release get wiki@w1 --to wiki && echo w2 >wiki/index.html");
     web.output("BATON_KEY=$(cat pipeline.key) baton --remote web1:7402 deploy ./wiki --version w2");
@@ -161,7 +181,7 @@ fn format_v5_data_still_works_with_domain_runtime_and_ci_key() {
 
 #[test]
 fn format_v6_data_still_works_with_snippets_worker_and_build_key() {
-    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_6_COMMIT, 6, &["api", "chat", "feed"])
+    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_6_COMMIT, &["api", "chat", "feed"])
     else {
         return;
     };
@@ -169,7 +189,6 @@ fn format_v6_data_still_works_with_snippets_worker_and_build_key() {
     let snippets = "curl -sk --resolve wiki.example:443:127.0.0.1 -w '%{http_code} %header{x-snippet}' https://wiki.example/snippet";
     assert_eq!(lb.output(snippets), "204 domain");
     assert_eq!(json(web, "group apply feed.toml --dry-run")["changed"], false);
-    web.output("baton level raise");
     lb.output(
         "mkdir feed && cp web1/var/lib/baton/releases/feed/*/tree/baton.toml feed \
          && BATON_KEY=$(cat builder.key) baton --remote web1:7402 deploy ./feed --build --version f2",
@@ -185,7 +204,7 @@ fn format_v6_data_still_works_with_snippets_worker_and_build_key() {
 
 #[test]
 fn format_v7_data_still_works_with_activation_and_a_seeded_release() {
-    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_7_COMMIT, 7, &["api", "chat", "feed"])
+    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_7_COMMIT, &["api", "chat", "feed"])
     else {
         return;
     };
@@ -200,22 +219,7 @@ fn format_v7_data_still_works_with_activation_and_a_seeded_release() {
 
 #[test]
 fn format_v1_data_still_works_after_migration() {
-    let Some(mut lab) = restore(FORMAT_1_COMMIT) else { return };
-    command(UPGRADES, "baton migrate").follow(&lab, 0);
-    for server in lab.servers() {
-        server.output("baton migrate && systemctl start baton");
-    }
+    let Some(lab) = restore(FORMAT_1_COMMIT) else { return };
+    lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
     check_restored_mesh(&lab, &ReleasedData::unpack(FORMAT_1_COMMIT));
-
-    // Scripts that were written for format 1 pass the token as an argument.
-    lab.add(["web3", "web4"]).unwrap();
-    let token = lab["web1"].output("baton token --uses 2");
-    ["web3", "web4"].iter().for_each(|name| lab[name].install_package(&debian_package()));
-    let warning = lab["web3"].shell(&format!("baton join {token}")).assert_code(0).stderr;
-    assert!(warning.contains("other users"), "{warning}");
-    lab["web4"].output(&format!(
-        "systemctl stop baton && systemd-run --unit by-hand baton node --token {token}"
-    ));
-    lab["web4"]
-        .wait_for("baton nodes | grep -q web4 && journalctl -u by-hand | grep -q 'other users'");
 }

@@ -59,16 +59,16 @@ fn upgraded_servers(lab: &Lab) -> Vec<&str> {
 /// Upgrades two servers, deploys, rolls back, and downgrades them.
 fn upgrade_and_downgrade_two_servers(lab: &Lab) {
     let web = &lab["web1"];
-    web.output("baton upgrade new.deb --only web1,web2");
+    web.output("baton upgrade new.deb --server web1,web2");
     assert_eq!(upgraded_servers(lab), ["web1", "web2"]);
     let rejection = web.shell("baton level raise").assert_code(2).stderr;
     assert!(rejection.contains("the upgrade is missing on"), "{rejection}");
     deploy(lab, "v2");
-    web.output("baton rollout rollback -g web");
+    web.output("baton rollback -g web");
     assert_served(lab, "v1");
     // A repeated command must not bring the new version back.
     for _ in 0..2 {
-        web.output("baton upgrade /var/lib/baton/previous.deb --only web1,web2");
+        web.output("baton upgrade /var/lib/baton/previous.deb --server web1,web2");
         assert_eq!(upgraded_servers(lab), [""; 0]);
     }
 }
@@ -145,7 +145,7 @@ fn power_cuts_during_upgrade_and_level_raise_fail_no_request() {
         server.cut_power();
         server.power_on();
         server.wait_for("systemctl start ssh && baton status");
-        web.output(&format!("baton upgrade new.deb --only {name}"));
+        web.output(&format!("baton upgrade new.deb --server {name}"));
     }
     web.output("baton upgrade new.deb");
     assert_eq!(upgraded_servers(&lab), SERVERS);

@@ -8,6 +8,7 @@ mod frozen;
 mod growth;
 mod handover;
 mod levels;
+mod migration;
 mod nginx;
 mod upgrade;
 mod users_data;

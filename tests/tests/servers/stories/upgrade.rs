@@ -118,7 +118,7 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     web.put_file("/root/build/baton.toml", super::RELEASE);
     web.output("baton deploy ./build -g web --version v1");
     lab.start_balancer();
-    // An earlier version may not have `baton upgrade`, so the new binary runs the command.
+    // The new binary runs the command.
     web.output(
         "dpkg-deb -x baton_0.8.0-1_amd64.deb new && ln -s /root/new/usr/bin/baton /usr/local/bin",
     );
@@ -143,7 +143,7 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
         voters.len()
     );
 
-    web.output("baton upgrade /var/lib/baton/previous.deb --only web2");
+    web.output("baton upgrade /var/lib/baton/previous.deb --server web2");
     assert_eq!(daemon_checksums(&lab)[1], old[1]);
     let served = client.finish();
     eprintln!("{served:?}; at most {most_down} of the voters down");

@@ -133,19 +133,16 @@ fn site_keeps_its_data_through_upgrade_downgrade_level_raise_and_unadopt() {
 
 #[test]
 fn container_data_from_0_5_0_outlives_an_update() {
-    let (package, names) = (debian_package(), ["web1", "web2"]);
-    let Some(lab) = Lab::start(names) else { return };
+    let Some(lab) = Lab::start(["web1", "web2"]) else { return };
     // Each server is a mesh of its own, with one of the engines.
     for (server, engine) in lab.servers().iter().zip(["docker", "podman"]) {
-        server.copy_file(&package, "/root/new.deb");
         server.install_package(&released::package_of(released::FORMAT_5_COMMIT));
         let shop = volumes::VolumeShop::init(server, engine);
         shop.deploy("v1");
         shop.write_marker("data");
         shop.insert_row("/www/shop.db", "before the upgrade");
-        server.output("baton upgrade new.deb");
+        super::migration::migrate(server);
         server.wait_for("baton status | grep '^All is well'");
-        server.output("baton level raise");
         assert_eq!(server.output("baton run -- /busybox cat /www/data/file"), "kept");
         // The stop also holds for a group that is older than the check.
         let refusal = server.shell("baton restart").assert_code(2).stderr;

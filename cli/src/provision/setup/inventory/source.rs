@@ -42,7 +42,7 @@ impl Inventory {
 }
 
 fn parse(text: &str) -> serde_json::Result<Inventory> {
-    serde_json::from_str(&text_file::to_display_text(text.trim_start_matches('\u{feff}')))
+    serde_json::from_str(&text_file::to_display_text(text))
 }
 
 fn run_ansible_inventory(path: &Path) -> Result<Inventory, String> {

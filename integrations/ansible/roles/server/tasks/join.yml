@@ -54,7 +54,7 @@
 
 - name: Let a member take part in further groups
   ansible.builtin.command:
-    argv: "{{ ['baton', 'nodes', 'allow', baton_known.status.node] + baton_rights }}"
+    argv: "{{ ['baton', 'server', 'allow', baton_known.status.node] + baton_rights }}"
   delegate_to: "{{ baton_founding_host }}"
   changed_when: true
   when:

@@ -11,7 +11,7 @@ Puppet::Type.newtype(:baton_member) do
   end
 
   ensurable do
-    desc 'Only another server can remove a member, with `baton nodes remove`.'
+    desc 'Only another server can remove a member, with `baton server remove`.'
     newvalue(:present) { provider.create }
   end
 

@@ -2,7 +2,6 @@
 //! need facts from the servers.
 
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::time::{Instant, UnixTime};
 use baton_protocol::node::Node;
 use baton_rollout::agent::balancer::AgentCheckState;
@@ -64,9 +63,8 @@ impl PlannedChange<'_> {
     }
 
     fn is_rollback(self) -> bool {
-        let Self { node, group, release, .. } = self;
-        node.cluster().level() >= Level::FOURTH
-            && release.is_some_and(|id| group.completed.contains(&id) && group.stable != Some(id))
+        let Self { group, release, .. } = self;
+        release.is_some_and(|id| group.completed.contains(&id) && group.stable != Some(id))
     }
 
     fn quorum(self) -> Option<Problem> {
@@ -116,7 +114,7 @@ impl PlannedChange<'_> {
                 };
                 cluster.check_rollout(group, &new_rollout, UnixTime(unix_time().as_secs())).err()?
             }
-            (.., None) => match group.planned_limit(cluster.level()) {
+            (.., None) => match group.planned_limit() {
                 Err(error) => error.into(),
                 Ok(_) => CommandRejection::Policy(cluster.blue_green_blocker(name, group)?),
             },
@@ -149,7 +147,7 @@ impl PlannedChange<'_> {
             return Some(ProblemKind::Silent.blocker(advice));
         }
         let (cluster, reports) = (self.node.cluster(), self.node.coordinator()?.reports());
-        let limit = group.planned_limit(cluster.level()).ok()? as usize;
+        let limit = group.planned_limit().ok()? as usize;
         let silent = group
             .counted_members()
             .filter(|node| reports.fresh_report(now, cluster, *node).is_none());
@@ -176,8 +174,7 @@ impl PlannedChange<'_> {
             servers.find_map(|node| reports.balancer_blocker(now, cluster, name, node))
         };
         let reason = reports.read_problem(now, cluster, name, group).or_else(shift_blocker)?;
-        let blocks = group.counted_members().next().is_some()
-            && (!self.is_rollback() || cluster.level() < Level::FIFTH);
+        let blocks = group.counted_members().next().is_some() && !self.is_rollback();
         Some(Problem { blocks, ..ProblemKind::Balancer.with_message(with_current_names(reason)) })
     }
 

@@ -69,7 +69,6 @@ pub struct RolloutPlan {
     #[serde(default)]
     pub activates: bool,
     /// Service that a file or a directory without `baton.toml` gets, if the group takes such a release.
-    #[serde(default)]
     pub plain_service: Option<ServiceName>,
     /// Whether the group's only server may switch files, and must not restart.
     #[serde(default)]
@@ -245,8 +244,7 @@ pub fn plan(
         is_files: release.is_some_and(|release| cluster.is_plain(release)),
         activates: false,
         plain_service: None,
-        only_switches: group.can_switch_files
-            && group.limit(cluster.level()) == Err(CapError::SingleServer),
+        only_switches: group.can_switch_files && group.limit() == Err(CapError::SingleServer),
         side_by_side: Vec::new(),
         keep_seconds: is_blue_green.then_some(group.policy.keep_blue.as_secs()),
         current: Vec::new(),
@@ -259,7 +257,7 @@ pub fn plan(
             Vec::new()
         },
         max_unavailable: group.policy.max_unavailable.to_string(),
-        limit: group.planned_limit(cluster.level()).ok(),
+        limit: group.planned_limit().ok(),
         took_seconds: past_durations(group),
         unavailable: None,
         starting: Vec::new(),

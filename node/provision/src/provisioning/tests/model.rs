@@ -346,7 +346,7 @@ impl Machine for ModelMachine {
     }
 
     fn preview_site(&self, _: &GroupName, grant: &SiteGrant) -> String {
-        format!("site of the edition {:?}", grant.edition)
+        format!("site in {}", grant.file.display())
     }
 
     fn certificate_terms(&self) -> String {

@@ -27,7 +27,7 @@ use baton_files::image::files::absolute;
 pub use copies::directory;
 use copies::{CopyOutcome, PendingCopy};
 
-/// Subcommand of `baton shim` that runs the rescue. An older baton rejects it and does nothing.
+/// Subcommand of `baton shim` that runs the rescue.
 pub const COMMAND: &str = "rescue";
 
 /// A stopped container whose data cannot be copied is kept, with this suffix added to its

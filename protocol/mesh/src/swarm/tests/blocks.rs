@@ -35,7 +35,6 @@ fn distribute(network: &mut SwarmTestNetwork) -> f64 {
 #[test]
 fn small_files_spread_in_blocks_at_the_speed_of_their_compressed_size() {
     let mut network = small_files(11);
-    network.use_blocks(0..11);
     let seconds = distribute(&mut network);
     assert!(seconds < 1.4 * 10e6 / RATE, "{seconds}");
     assert!(network.uploads < 10 * u64::from(CHUNK_COUNT) / 30, "{}", network.uploads);
@@ -44,16 +43,8 @@ fn small_files_spread_in_blocks_at_the_speed_of_their_compressed_size() {
 }
 
 #[test]
-fn mesh_below_level_seven_sends_single_plain_chunks() {
-    let mut network = small_files(2);
-    distribute(&mut network);
-    assert_eq!((network.uploads, network.nodes[0].sent), (CHUNK_COUNT.into(), network.bytes()));
-}
-
-#[test]
 fn receiver_gets_only_the_missing_chunks_of_each_block() {
     let mut network = small_files(3);
-    network.use_blocks(0..3);
     network.seed(0);
     network.want_with(1, all_except(|index| index % 10 == 0), false);
     network.want_with(2, all_except(|index| index % 25 == 1), false);
@@ -69,25 +60,11 @@ fn receiver_gets_only_the_missing_chunks_of_each_block() {
 #[test]
 fn nodes_repair_each_other_although_none_has_a_whole_block() {
     let mut network = small_files(3);
-    network.use_blocks(0..3);
     // Each node has only one of the first three chunks.
     for node in 0..3 {
         network.want_with(node, all_except(|index| index < 3 && index != node as u32), false);
     }
     assert!(network.run(30.0, |network| network.finished(&[0, 1, 2])));
-}
-
-#[test]
-fn transfer_goes_on_while_the_nodes_rise_to_blocks_one_by_one() {
-    let mut network = small_files(4);
-    network.seed(0);
-    (1..4).for_each(|node| network.want(node));
-    for (node, seconds) in [(2, 1.0), (0, 1.5), (1, 2.0), (3, 2.5)] {
-        assert!(!network.run(seconds, |network| network.finished(&[node]) && node > 0));
-        network.use_blocks([node]);
-    }
-    assert!(network.run(10.0, |network| network.finished(&[1, 2, 3])));
-    assert!(network.misbehaved.is_empty());
 }
 
 #[test]
@@ -98,7 +75,6 @@ fn bandwidth_limits_count_bytes_on_the_wire() {
         Bandwidth { download: limit, ..Bandwidth::default() },
     ] {
         let mut network = small_files(2);
-        network.use_blocks(0..2);
         network.set_bandwidth(bandwidth);
         let seconds = distribute(&mut network);
         assert!((9.8..12.5).contains(&seconds), "{bandwidth:?}: {seconds}");

@@ -39,7 +39,7 @@ fn interest(swarm: &mut Swarm, node: usize, have: Bitmap) {
             have,
             is_origin: false,
             wants_response: false,
-            unit: TransferUnit::Chunk,
+            unit: TransferUnit::Block,
             refuses_patches: false,
         },
     );
@@ -128,7 +128,7 @@ fn leaving_an_object_frees_its_credit_for_other_objects() {
                 have: Bitmap::empty(3),
                 is_origin: false,
                 wants_response: false,
-                unit: TransferUnit::Chunk,
+                unit: TransferUnit::Block,
                 refuses_patches: false,
             },
         );
@@ -342,7 +342,7 @@ fn large_mesh_resends_the_credit_with_an_interest_response() {
             have,
             is_origin: false,
             wants_response: true,
-            unit: TransferUnit::Chunk,
+            unit: TransferUnit::Block,
             refuses_patches: false,
         },
     );
@@ -434,7 +434,7 @@ fn the_release_of_a_rollback_goes_first() {
             have,
             is_origin: false,
             wants_response: false,
-            unit: TransferUnit::Chunk,
+            unit: TransferUnit::Block,
             refuses_patches: false,
         },
     );

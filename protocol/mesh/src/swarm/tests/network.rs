@@ -177,11 +177,6 @@ impl SwarmTestNetwork {
         network
     }
 
-    /// Lets these nodes use blocks, as in a mesh of level 7.
-    pub fn use_blocks(&mut self, nodes: impl IntoIterator<Item = usize>) {
-        nodes.into_iter().for_each(|node| self.input(node, Input::Unit(TransferUnit::Block)));
-    }
-
     /// Sets the bandwidth limits of all nodes. Call it before any node wants an object.
     pub fn set_bandwidth(&mut self, bandwidth: Bandwidth) {
         self.nodes.iter_mut().for_each(|node| node.swarm.bandwidth = bandwidth);

@@ -14,7 +14,6 @@ const LATENCY: Duration = Duration::from_micros(200);
 /// plain object that each node has sent.
 fn update(network: &mut SwarmTestNetwork, with_base: impl Iterator<Item = usize>) -> Vec<f64> {
     let receivers = Vec::from_iter(1..network.nodes.len());
-    network.use_blocks(0..network.nodes.len());
     for node in with_base {
         let base = ObjectId { release: BASE, ..object() };
         let want = WantedObject {

@@ -580,7 +580,7 @@ fn crashes_of_green_count_and_those_of_blue_do_not() {
         (Standby::Blue(release, Duration::MAX), None),
     ] {
         let mut holder = Holder::new(None);
-        holder.level = baton_base::level::Level::SEVENTH;
+        holder.level = baton_base::level::Level(7);
         holder.assignment.side_by_side = Some(SideBySide::Port(8001));
         holder.assignment.standby = Some(standby);
         holder.sync_log();

@@ -103,16 +103,20 @@ pub enum ResourceKind {
 }
 
 /// How a request ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum VisitResponse {
     /// Status code. A redirect appears here only if it leaves the site or leads to HTTPS.
+    #[display("answers {_0}")]
     Status(u16),
     /// A page came instead of a file, as from a service that responds to all unknown paths with its
     /// front page.
+    #[display("answers with a page in place of the file")]
     Page,
     /// The redirects do not end.
+    #[display("redirects in a loop")]
     Loop,
     /// No response came. The text says why.
+    #[display("does not answer ({_0})")]
     Silence(String),
 }
 
@@ -230,18 +234,6 @@ impl VisitResult {
 
     pub(crate) fn find(&self, path: &str) -> Option<&VisitedResource> {
         self.resources.iter().find(|it| it.path == path)
-    }
-}
-
-/// Writes a phrase such as "answers 500".
-impl fmt::Display for VisitResponse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Status(status) => write!(f, "answers {status}"),
-            Self::Page => f.write_str("answers with a page in place of the file"),
-            Self::Loop => f.write_str("redirects in a loop"),
-            Self::Silence(reason) => write!(f, "does not answer ({reason})"),
-        }
     }
 }
 

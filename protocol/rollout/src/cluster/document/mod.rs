@@ -3,13 +3,11 @@
 //!
 //! - [`policy`] and [`site`]: its tables; [`activation`]: its directory and command; [`values`]:
 //!   parsing of their values; `text`: TOML and diffs
-//! - [`replacement`]: the command that replaces a document; `validation`: its validation;
-//!   `legacy_commands`: the equivalent commands for a mesh below level 6
+//! - [`replacement`]: the command that replaces a document; `validation`: its validation
 //! - [`preview`]: the effect of a change on the servers; [`ports`] and `server_removal`: changes
 //!   that reach a server only under a permit
 
 pub mod activation;
-mod legacy_commands;
 pub mod ports;
 pub mod preview;
 pub mod replacement;
@@ -35,7 +33,6 @@ use crate::external_balancer::{ExternalBalancer, IpNetwork};
 use activation::Activation;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
-use baton_base::level::Level;
 use site::SiteSettings;
 pub use text::{DOCUMENT_BYTES_MAX, KeyDifference};
 use values::{list, one, optional};
@@ -52,7 +49,6 @@ pub struct GroupDocument {
     /// Name of the group.
     pub name: GroupName,
     /// Number of the group's changes when this text was printed. With it, `--yes` overwrites nobody's later change.
-    #[serde(default)]
     pub generation: Option<u64>,
     /// Servers that run the service, besides those that have joined by a token or by their `node.toml`.
     #[serde(default, deserialize_with = "list")]
@@ -73,7 +69,6 @@ pub struct GroupDocument {
     #[serde(default, deserialize_with = "optional")]
     pub second_port: Option<u16>,
     /// Directory in which each server shows a release of files.
-    // Version 0.6.0 refuses a document with a key that it does not know.
     #[serde(
         default,
         deserialize_with = "values::directory",
@@ -179,23 +174,18 @@ impl ClusterState {
     pub fn document(&self, name: &GroupName) -> GroupDocument {
         let group = self.group_or_default(name);
         GroupDocument {
-            generation: (self.level >= Level::SIXTH).then_some(group.settings.edits.generation),
+            generation: Some(group.settings.edits.generation),
             ..self.build_document(name, &group.desired_definition(), &group.policy)
         }
     }
 
     /// Returns the generation of a group's document, which a change must name for compare-and-set.
-    /// Below level 6 the log does not count changes, so a hash of the text is used instead.
     pub fn document_generation(&self, name: &GroupName) -> u64 {
-        let document = self.document(name);
-        document.generation.unwrap_or_else(|| {
-            let [a, b, c, d, ..] = *blake3::hash(document.to_toml().as_bytes()).as_bytes();
-            u32::from_le_bytes([a, b, c, d]).into()
-        })
+        self.groups.get(name).map_or(0, |group| group.settings.edits.generation)
     }
 
     fn group_or_default(&self, name: &GroupName) -> Group {
-        self.groups.get(name).cloned().unwrap_or_else(|| Group::for_level(self.level))
+        self.groups.get(name).cloned().unwrap_or_else(Group::new)
     }
 
     fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<NodeName> {

@@ -5,7 +5,6 @@
 //! A server has up to two slots, each with its own port, so that a new release can start beside the
 //! old one.
 
-use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -60,48 +59,29 @@ pub struct ServerPreflight {
 }
 
 /// Part that a change takes away, and that needs a person's consent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "schemas", schemars(rename = "Removal"))]
 pub enum RemovedItem {
     /// Server of the group.
+    #[display("{_0} leaves the group: it is drained, and its service stops")]
     Server(NodeName),
     /// Balancer of the group.
+    #[display("{_0} is no balancer any more, and users who still come there get no answer")]
     Balancer(NodeName),
     /// Domain of the group.
+    #[display("{_0} is no longer served")]
     Domain(Domain),
     /// Domain of another group, which moves here.
+    #[display("the group {_0} has {_1}, and gives it up")]
     TakenDomain(GroupName, Domain),
     /// Path of `persist`.
+    #[display("from its next start on, the service no longer sees the files in {_0}")]
     Path(String),
     /// Port to which users come without a balancer that baton steers.
+    #[display("port {_0} closes, and baton steers no balancer that would lead its users elsewhere")]
     Port(u16),
-}
-
-impl fmt::Display for RemovedItem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Server(name) => {
-                write!(f, "{name} leaves the group: it is drained, and its service stops")
-            }
-            Self::Balancer(name) => write!(
-                f,
-                "{name} is no balancer any more, and users who still come there get no answer"
-            ),
-            Self::Domain(domain) => write!(f, "{domain} is no longer served"),
-            Self::TakenDomain(other, domain) => {
-                write!(f, "the group {other} has {domain}, and gives it up")
-            }
-            Self::Path(path) => {
-                write!(f, "from its next start on, the service no longer sees the files in {path}")
-            }
-            Self::Port(port) => write!(
-                f,
-                "port {port} closes, and baton steers no balancer that would lead its users elsewhere"
-            ),
-        }
-    }
 }
 
 /// Effect of a document.

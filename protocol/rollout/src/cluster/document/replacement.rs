@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::GroupDocument;
 use super::ports::slot_ports;
 use crate::cluster::ClusterState;
+use crate::cluster::command::ClusterCommand;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::policy::Policy;
+use crate::cluster::settings::SettingsCommand;
 use crate::cluster::settings::definition::{BuildLocation, GroupDefinition, ServiceLayout};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
-use baton_base::level::Level;
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::Credential;
 use baton_spec::time_zone::TimeZone;
@@ -187,7 +188,7 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let old_document = self.document(name);
         let events = apply(self)?;
-        if self.level >= Level::SIXTH && self.document(name) != old_document {
+        if self.document(name) != old_document {
             let edits = &mut self.group_mut(name)?.settings.edits;
             (edits.generation, edits.last_applied_file) = (edits.generation + 1, file);
         }
@@ -271,5 +272,11 @@ impl ClusterState {
             self.admit_servers(name, &(&new.servers - &old.servers))?;
         }
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+}
+
+impl From<ReplaceDocument> for ClusterCommand {
+    fn from(replacement: ReplaceDocument) -> Self {
+        Self::Settings(SettingsCommand::Replace(Box::new(replacement)))
     }
 }

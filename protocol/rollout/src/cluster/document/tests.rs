@@ -11,7 +11,6 @@ use super::replacement::ReplaceDocument;
 use super::*;
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::cluster::event::CommandRejection;
-use crate::cluster::level::LevelRaise;
 use crate::cluster::permit::PermitKind;
 use crate::cluster::policy::PolicyChange;
 use crate::cluster::settings::SettingsCommand;
@@ -42,15 +41,16 @@ fn new_persist_path_with_a_sign_of_the_shell_is_refused() {
 }
 
 impl TestCluster {
-    fn idle_at_level(level: Level) -> Self {
+    fn idle() -> Self {
         let mut mesh = Self::new(3, "1");
-        mesh.submit_ok(1, ClusterCommand::RaiseLevel(LevelRaise { level, person: None }));
+        mesh.skip_entry();
+        mesh.cluster.groups.get_mut(&mesh.group).unwrap().policy.zones = Default::default();
         mesh.complete();
         mesh
     }
 
     fn with_shop() -> Self {
-        let mut mesh = Self::idle_at_level(Level::SIXTH);
+        let mut mesh = Self::idle();
         mesh.apply(&read(SHOP)).unwrap();
         mesh
     }
@@ -70,10 +70,7 @@ impl TestCluster {
         &mut self,
         replacement: &ReplaceDocument,
     ) -> Result<(), CommandRejection> {
-        self.cluster
-            .commands_for(replacement)?
-            .into_iter()
-            .try_for_each(|command| self.submit(1, command).outcome.map(drop))
+        self.submit(1, replacement.clone().into()).outcome.map(drop)
     }
 
     fn apply(&mut self, document: &GroupDocument) -> Result<(), CommandRejection> {
@@ -130,13 +127,12 @@ proptest! {
     fn document_is_applied_completely_or_not_at_all(
         texts in [documents(), documents()],
         name in select(&["web", "new"][..]),
-        level in select(&[Level::FIFTH, Level::SIXTH, Level::SIXTH][..]),
     ) {
-        let mut mesh = TestCluster::idle_at_level(level);
+        let mut mesh = TestCluster::idle();
         for text in texts {
             let (document, before) = (read(&format!("name = '{name}'\n{text}")), mesh.cluster.clone());
             if let Err(refusal) = mesh.apply(&document) {
-                prop_assert!(name == "web" || level < Level::SIXTH, "an idle group takes each document: {refusal}");
+                prop_assert!(name == "web", "an idle group takes each document: {refusal}");
                 prop_assert_eq!((mesh.cluster.groups(), mesh.cluster.members()), (before.groups(), before.members()));
                 continue;
             }
@@ -201,13 +197,8 @@ fn each_changed_field_needs_its_right() {
     let rights = Rights::for_commands(Scope::Only([mesh.group.clone()].into()));
     let signer = Signer::issue(&test_signer().0, key(90), "bob".parse().unwrap(), rights, None);
     let may = |old, new| {
-        let commands = mesh
-            .cluster
-            .commands_for(&mesh.replacement_for(&read(&SHOP.replace(old, new))).unwrap())
-            .unwrap();
-        mesh.cluster
-            .check_author(mesh.now, node(1), Some(signer.credential()), &commands[0])
-            .is_ok()
+        let command = mesh.replacement_for(&read(&SHOP.replace(old, new))).unwrap().into();
+        mesh.cluster.check_author(mesh.now, node(1), Some(signer.credential()), &command).is_ok()
     };
     assert!(may("8000", "9000") && may("shop.", "other."));
     assert!(
@@ -275,10 +266,7 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
         )))
         .unwrap();
     let values = [
-        (
-            "Replace",
-            baton_base::codec::encode(&mesh.cluster.commands_for(&replacement).unwrap()[0]),
-        ),
+        ("Replace", baton_base::codec::encode(&ClusterCommand::from(replacement))),
         ("Left", baton_base::codec::encode(&left)),
         (
             "Seat",
@@ -298,7 +286,7 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
         ),
         ("Settings", baton_base::codec::encode(&mesh.cluster.groups()[&group].settings)),
     ];
-    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SIXTH));
+    assert!(values.iter().all(|(_, frame)| baton_base::level::Level::for_frame(frame).0 == 6));
     crate::golden::assert_matches(
         "document.txt",
         include_str!("../../../../golden/document.txt"),
@@ -343,18 +331,17 @@ const MODELS: &str = "name = 'web'\ndirectory = '/srv/model/'\nactivate = 'load'
 
 impl TestCluster {
     fn apply_with_all_rights(&mut self, text: &str) -> Result<(), CommandRejection> {
-        let mut commands = self.cluster.commands_for(&self.replacement_for(&read(text))?)?;
-        self.submit_with_rights(Rights::all(), commands.remove(0))
+        self.submit_with_rights(Rights::all(), self.replacement_for(&read(text))?.into())
     }
 }
 
 #[test]
 fn only_a_key_with_all_rights_changes_the_directory_or_the_activation_command() {
-    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    let mut mesh = TestCluster::idle();
     let may = |mesh: &TestCluster, rights: Rights, text: &str| {
         let signer = Signer::issue(&test_signer().0, key(90), "bob".parse().unwrap(), rights, None);
         let replacement = mesh.replacement_for(&read(text)).unwrap();
-        let command = &mesh.cluster.commands_for(&replacement).unwrap()[0];
+        let command = &ClusterCommand::from(replacement);
         mesh.cluster.check_author(mesh.now, node(1), Some(signer.credential()), command).is_ok()
     };
     let operator = || Rights::for_commands(Scope::All);
@@ -365,10 +352,8 @@ fn only_a_key_with_all_rights_changes_the_directory_or_the_activation_command() 
 }
 
 #[test]
-fn directory_needs_level_7_and_stays_once_a_release_is_in_it() {
-    let rejection = TestCluster::idle_at_level(Level::SIXTH).apply_with_all_rights(MODELS);
-    assert!(matches!(rejection, Err(CommandRejection::NeedsLevel { .. })), "{rejection:?}");
-    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+fn directory_stays_once_a_release_is_in_it() {
+    let mut mesh = TestCluster::idle();
     mesh.apply_with_all_rights(MODELS).unwrap();
     let rejection = mesh.apply_with_all_rights(&MODELS.replace("model", "other")).unwrap_err();
     assert!(rejection.to_string().contains("show its release in /srv/model."), "{rejection}");
@@ -394,28 +379,21 @@ fn daemons_restart_in_turn_for_a_new_layout() {
 }
 
 #[test]
-fn certificates_are_checked_again_only_on_request_at_each_level() {
-    for level in [Level::FIFTH, Level::SIXTH, Level::SEVENTH] {
-        let mut mesh = TestCluster::idle_at_level(level);
-        mesh.apply(&read(SHOP)).unwrap();
-        let mut has_effect = |checks_certificates| {
-            let before = mesh.cluster.groups().clone();
-            let request = ReplaceDocument {
-                checks_certificates,
-                ..mesh.replacement_for(&read(SHOP)).unwrap()
-            };
-            for command in mesh.cluster.commands_for(&request).unwrap() {
-                mesh.submit_ok(1, command);
-            }
-            *mesh.cluster.groups() != before
-        };
-        assert_eq!([false, true].map(&mut has_effect), [false, true], "{level:?}");
-    }
+fn certificates_are_checked_again_only_on_request() {
+    let mut mesh = TestCluster::with_shop();
+    let has_effect = |checks_certificates| {
+        let before = mesh.cluster.groups().clone();
+        let request =
+            ReplaceDocument { checks_certificates, ..mesh.replacement_for(&read(SHOP)).unwrap() };
+        mesh.submit_ok(1, request.into());
+        *mesh.cluster.groups() != before
+    };
+    assert_eq!([false, true].map(has_effect), [false, true]);
 }
 
 #[test]
 fn local_nginx_stays_while_the_group_has_a_second_port() {
-    let mut mesh = TestCluster::idle_at_level(Level::SIXTH);
+    let mut mesh = TestCluster::idle();
     let group = "name = 'web'\nservers = 'n1,n2,n3'\nport = 8000\nsecond_port = 8001\n";
     mesh.apply(&read(&format!("{group}behind = '10.0.0.0/8'"))).unwrap();
     insta::assert_snapshot!(mesh.apply(&read(group)).unwrap_err(), @"each server's own nginx leads the users of web to the slot in use. First remove the second port, and let your own balancer send to the service's port. Then remove behind alone");
@@ -423,13 +401,13 @@ fn local_nginx_stays_while_the_group_has_a_second_port() {
 
 #[test]
 fn new_group_must_differ_in_more_than_letter_case() {
-    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    let mut mesh = TestCluster::idle();
     insta::assert_snapshot!(mesh.apply(&read("name = 'Web'")).unwrap_err(), @"the mesh has the group web, and nginx could not tell Web from it. Choose another name");
 }
 
 #[test]
 fn only_server_can_revoke_its_consent_to_downtime() {
-    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    let mut mesh = TestCluster::idle();
     for node in [node(2), node(3)] {
         let (group, person) = (mesh.group.clone(), String::new());
         mesh.submit_ok(1, ClusterCommand::Quarantine { group, node, on: true, person });

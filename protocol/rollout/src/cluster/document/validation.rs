@@ -12,7 +12,6 @@ use crate::cluster::settings::definition::GroupDefinition;
 use crate::domain::Domain;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
-use baton_base::level::Level;
 
 /// Advice for moving between two kinds of balancer without dropping traffic.
 const SINGLE_PORT_ADVICE: &str =
@@ -32,9 +31,7 @@ impl ClusterState {
         }
         let twin =
             self.groups.keys().find(|other| other.as_str().eq_ignore_ascii_case(name.as_str()));
-        if let Some(twin) =
-            twin.filter(|_| self.level >= Level::SEVENTH && !self.groups.contains_key(name))
-        {
+        if let Some(twin) = twin.filter(|_| !self.groups.contains_key(name)) {
             return Err(CommandRejection::InvalidState(format!(
                 "the mesh has the group {twin}, and nginx could not tell {name} from it. Choose another name"
             )));
@@ -52,7 +49,12 @@ impl ClusterState {
         }
         self.check_activation((name, &group), &old, new)?;
         self.check_definition(name, &old, new)?;
-        self.check_server_rights(name, &new.additions_to(&old))?;
+        let (servers, balancers) = (&new.servers - &old.servers, &new.balancers - &old.balancers);
+        let builder = new.builder.filter(|_| new.builder != old.builder);
+        self.check_server_rights(
+            name,
+            &GroupDefinition { servers, balancers, builder, ..new.clone() },
+        )?;
         self.check_ports_free(name, new)?;
         reject_if(
             old.layout.kind.is_some()
@@ -80,12 +82,6 @@ impl ClusterState {
     ) -> Result<(), CommandRejection> {
         if old.activation == new.activation {
             return Ok(());
-        }
-        if self.level < Level::SEVENTH {
-            return Err(CommandRejection::NeedsLevel {
-                needed: Level::SEVENTH,
-                current: self.level,
-            });
         }
         new.activation.check().map_err(CommandRejection::InvalidState)?;
         let old_directory = old.activation.directory.as_ref();

@@ -15,7 +15,6 @@ use crate::cluster::group::{Group, GroupMember, MemberState};
 use crate::cluster::rollout::Rollout;
 use crate::cluster::signed_command::VerifiedCommand;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId, RevisionId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
 /// Revision that a rollout brings.
@@ -203,9 +202,9 @@ impl Group {
     }
 
     /// Puts the revision of the rollout under way into force.
-    pub(in crate::cluster) fn complete_settings(&mut self, level: Level) {
+    pub(in crate::cluster) fn complete_settings(&mut self) {
         if let Some((_, id)) = self.on_trial().filter(|(_, id)| *id != self.settings.in_force) {
-            let can_be_undone = level >= Level::FIFTH && self.settings.undo_revision != Some(id);
+            let can_be_undone = self.settings.undo_revision != Some(id);
             self.settings.undo_revision = can_be_undone.then_some(self.settings.in_force);
             self.settings.in_force = id;
         }
@@ -226,7 +225,7 @@ impl ClusterState {
     /// When an admin continues the failed rollout of a new release, attaches the settings changes
     /// made since the failure.
     pub(in crate::cluster) fn refresh_rollout_settings(&mut self, name: &GroupName) {
-        let Some(group) = self.groups.get_mut(name).filter(|_| self.level >= Level::SIXTH) else {
+        let Some(group) = self.groups.get_mut(name) else {
             return;
         };
         // After a switch to green, only a new rollout starts instances.

@@ -8,7 +8,6 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::{Group, MemberState};
 use baton_base::codec::Variant;
 use baton_base::id::{GroupName, KeyId, NodeId};
-use baton_base::level::Level;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text::shorten;
@@ -96,8 +95,7 @@ impl Group {
 impl ClusterState {
     /// Whether `node` is a new server whose pages must do as well as those of the servers in service.
     pub fn is_joining(&self, group: &Group, node: NodeId) -> bool {
-        self.level >= Level::SEVENTH
-            && group.members.get(&node).is_some_and(|member| member.state == MemberState::New)
+        group.members.get(&node).is_some_and(|member| member.state == MemberState::New)
             && group.stable.is_some()
             && group.counted_members().next().is_some()
             && group.settings.consistency.get(&node) != Some(&Consistency::Waived)
@@ -113,11 +111,7 @@ impl ClusterState {
         let is_new = group.members.get(&node)?.state == MemberState::New;
         let needs_comparison =
             || group.may_share_storage() || !group.snippet_targets(node).is_empty();
-        if !is_new
-            || self.level < Level::SIXTH
-            || !needs_comparison()
-            || mutant::active(Mutant::UnequalServerStarts)
-        {
+        if !is_new || !needs_comparison() || mutant::active(Mutant::UnequalServerStarts) {
             return None;
         }
         match group.settings.consistency.get(&node) {

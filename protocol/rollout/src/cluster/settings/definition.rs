@@ -17,7 +17,6 @@ use crate::monitor::problem::ProblemKind;
 use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::level::Level;
 use baton_base::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
 use baton_mesh::trust::certificate::MemberRole;
 
@@ -212,7 +211,7 @@ impl GroupDefinition {
     }
 
     /// Checks that the other settings are compatible with an external balancer, if there is one.
-    fn check_external_balancer(&self, level: Level) -> Result<(), String> {
+    fn check_external_balancer(&self) -> Result<(), String> {
         let Some(balancer) = &self.external_balancer else { return Ok(()) };
         if !self.balancers.is_empty() || self.has_domains() {
             return Err("with --behind, your own balancer has the domain and sends to the servers. It does not go with --balancer or --domain".to_owned());
@@ -222,8 +221,7 @@ impl GroupDefinition {
         }
         // A single port is allowed, because a group must go down to one slot before it can give up
         // its own nginx.
-        let single_port = self.layout.port.filter(|_| level >= Level::SIXTH);
-        balancer.check([self.layout.port, self.layout.second_port.or(single_port)])
+        balancer.check([self.layout.port, self.layout.second_port.or(self.layout.port)])
     }
 
     fn check_disposable(&self) -> Result<(), String> {
@@ -353,13 +351,9 @@ impl ClusterState {
         if old_definition.layout.loses_port(&definition.layout)
             && group.is_some_and(|it| it.counted_members().next().is_some())
         {
-            let advice = if self.level >= Level::SIXTH {
-                "Replace its document, or use: baton group set"
-            } else {
-                "Create another group with the new port"
-            };
             return Err(CommandRejection::InvalidState(format!(
-                "{name} is in service, and all its servers would change their port at once. {advice}"
+                "{name} is in service, and all its servers would change their port at once. Replace its document, or use: \
+                 baton group set"
             )));
         }
         self.check_server_rights(name, added)?;
@@ -386,7 +380,7 @@ impl ClusterState {
     ) -> Result<(), CommandRejection> {
         let group = self.groups.get(name);
         definition.layout.check().map_err(CommandRejection::InvalidState)?;
-        definition.check_external_balancer(self.level).map_err(CommandRejection::InvalidState)?;
+        definition.check_external_balancer().map_err(CommandRejection::InvalidState)?;
         definition.check_disposable().map_err(CommandRejection::InvalidState)?;
         definition.check_intended().map_err(CommandRejection::InvalidState)?;
         if definition.activation.directory.is_some() && definition.layout.kind.is_some() {

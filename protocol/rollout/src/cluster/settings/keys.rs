@@ -4,7 +4,6 @@
 //! one value without reading the others, and a removed server cannot read the new value. The log
 //! holds an encrypted copy of that key for each server of the group, and one for the recovery key.
 
-use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -17,7 +16,6 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use baton_base::codec;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, MeshId, NodeId};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
@@ -31,16 +29,11 @@ pub const KEY_COPIES_MAX: usize = 512;
 const PADDING_BLOCK_BYTES: usize = 64;
 
 /// Value of a variable. `Debug` does not show it.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(transparent)]
+#[debug("Secret(..)")]
 pub struct Secret(pub String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
-    }
-}
 
 /// Encrypted copies of a change's key, one for each reader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -214,11 +207,10 @@ impl ClusterState {
     /// skip it. A first deployment instead waits for key copies that are still to come.
     pub fn is_new_without_secrets(&self, name: &GroupName, node: NodeId) -> bool {
         self.groups.get(name).is_some_and(|group| {
-            self.level >= Level::SIXTH
-                && group
-                    .members
-                    .get(&node)
-                    .is_some_and(|member| member.state == crate::cluster::group::MemberState::New)
+            group
+                .members
+                .get(&node)
+                .is_some_and(|member| member.state == crate::cluster::group::MemberState::New)
                 && (self.is_denied_secrets(name, node)
                     || (group.stable.is_some() && !group.settings.is_readable_by(node)))
         })
@@ -265,10 +257,7 @@ impl ClusterState {
         let denied_names = Vec::from_iter(denied_nodes.take(20).map(|node| self.node_name(node)));
         match denied_names.first().filter(|_| !revision.variables.is_empty()) {
             Some(first_name) => {
-                // Rejection messages are replicated, so the text must not change below level 7.
-                let alternative = match self.level >= Level::SEVENTH
-                    && group.present_members().count() <= 1
-                {
+                let alternative = match group.present_members().count() <= 1 {
                     true => String::new(),
                     false => {
                         format!(

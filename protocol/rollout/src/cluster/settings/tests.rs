@@ -48,7 +48,7 @@ impl TestCluster {
     /// Returns an idle cluster whose group definition lists its three servers.
     fn with_definition() -> Self {
         let mut mesh = Self::new(3, "1");
-        mesh.raise_level();
+        mesh.skip_entry();
         mesh.complete();
         mesh.submit_ok(1, definition(&mesh.group, &[1, 2, 3], 8000));
         mesh
@@ -371,7 +371,6 @@ fn a_variable_needs_an_operator_of_the_group_who_may_release_its_service() {
 #[test]
 fn change_that_would_take_a_group_down_is_rejected() {
     let mut mesh = TestCluster::new(3, "1");
-    mesh.raise_level();
     assert!(
         mesh.set("x", SettingsActivation::Deferred)
             .unwrap_err()
@@ -411,7 +410,6 @@ fn settings_encodings_match_golden_file() {
     let share = ClusterCommand::Settings(SettingsCommand::Share(mesh.group.clone(), copies));
     let values = [("Define", defining), ("Change", change), ("Share", share)]
         .map(|(name, it)| (name, codec::encode(&it)));
-    let values = [&values[..], &[("state", codec::encode(&mesh.cluster))]].concat();
     crate::golden::assert_matches(
         "settings.txt",
         include_str!("../../../../golden/settings.txt"),
@@ -422,7 +420,6 @@ fn settings_encodings_match_golden_file() {
 #[test]
 fn undo_restores_the_variables_of_a_removed_group_for_its_servers_only() {
     let mut mesh = TestCluster::with_definition();
-    mesh.raise_level_to(baton_base::level::Level::HIGHEST);
     mesh.set("secret", SettingsActivation::Deferred).unwrap();
     let group = mesh.group.clone();
     let removal = GroupRemoval::Order { group: group.clone(), person: String::new() };

@@ -1,7 +1,5 @@
 //! Tests of plain releases, of seeding before the first rollout, and of activation commands.
 
-use baton_base::level::Level;
-
 use super::*;
 use crate::agent::report::FilesReport;
 use crate::cluster::document::activation::Activation;
@@ -25,7 +23,6 @@ fn prefetch(release: ReleaseId) -> ClusterCommand {
 impl TestCluster {
     fn with_models() -> Self {
         let mut mesh = Self::new(3, "1");
-        mesh.raise_to(Level::SEVENTH);
         mesh.complete();
         mesh.submit_ok(1, join(true));
         mesh

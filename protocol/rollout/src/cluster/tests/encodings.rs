@@ -1,4 +1,5 @@
-//! Golden tests that pin the stored encoding of the commands and of the cluster state.
+//! Golden tests that pin the stored encoding of the commands. The frozen data of each release
+//! pins that of the state.
 
 use super::*;
 
@@ -11,13 +12,11 @@ fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     use crate::cluster::rollback::{RollbackLimits, RollbackLimitsCommand};
 
     let mut mesh = TestCluster::new(3, "1");
-    mesh.raise_level();
+    mesh.skip_entry();
     let rise = ClusterCommand::RaiseLevel(crate::cluster::level::LevelRaise {
-        level: Level::FOURTH,
+        level: Level(4),
         person: None,
     });
-    let state = codec::encode(&mesh.cluster);
-    assert_eq!(Level::for_frame(&state), Level::FOURTH, "an older daemon must not open this state");
     let (group, rollout) = (mesh.group.clone(), mesh.rollout);
     let crash = CrashReport { count: 3, release: mesh.new_release, reason: "no".into() };
     let health = HealthRecord {
@@ -60,7 +59,6 @@ fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
         crate::cluster::departure::Departure::Dismiss { node: node(3), person: "ann".into() };
     vec![
         ("RaiseLevel, level 4", codec::encode(&rise)),
-        ("state, level 4", state),
         ("RecordHealth", codec::encode(&ClusterCommand::RecordHealth(health))),
         ("Decide, level 4", codec::encode(&ClusterCommand::Decide(decision))),
         ("LimitRollback", codec::encode(&ClusterCommand::LimitRollback(limits))),
@@ -70,10 +68,9 @@ fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Covers every command and the resulting state, as they are stored in logs, snapshots and on
-/// disks.
+/// Covers every command, as it is stored in logs.
 #[test]
-fn command_and_state_encodings_match_golden_file() {
+fn command_encodings_match_golden_file() {
     let mut mesh = TestCluster::new(5, "1");
     let (group, person) = (mesh.group.clone(), "ann".to_owned());
     let addresses = vec!["n1.example:7400".parse().unwrap()];
@@ -198,7 +195,6 @@ fn command_and_state_encodings_match_golden_file() {
         1,
         ClusterCommand::Restart { group, expected_generation: expected, person, only_node: None },
     );
-    let state = codec::encode(&mesh.cluster);
     let (group, rollout, task) = (mesh.group.clone(), mesh.rollout, "migrate".parse().unwrap());
     let (permit, is_done, person) = (None, true, "ann".into());
     let settle = ClusterCommand::SettleTask { group, rollout, task, permit, is_done, person };
@@ -227,7 +223,7 @@ fn command_and_state_encodings_match_golden_file() {
     assert!(!mesh.cluster.members().contains_key(&self::node(3)));
     let mut values: Vec<_> =
         mesh.commands.iter().map(|(name, bytes)| (name.as_str(), bytes.clone())).collect();
-    values.push(("state", state));
+    values[0].1 = found(Level::LOWEST);
     let author =
         CommandAuthor { mesh: MeshId(root.public()), key: &key(1), operator: Some(&signer) };
     let order = ClusterCommand::Remove { node, person: "ann".into() };
@@ -249,7 +245,7 @@ fn job_and_removal_encodings() -> Vec<(&'static str, Vec<u8>)> {
     use crate::cluster::job::{JobCommand, MissedRuns, RunDecision, RunId, RunReport};
 
     let mut mesh = TestCluster::new(3, "1");
-    mesh.raise_level();
+    mesh.skip_entry();
     mesh.steer(RolloutOperation::Abort).unwrap();
     let (name, schedule) = ("mail".parse().unwrap(), "* * * * *".parse().unwrap());
     let title = baton_spec::job::JobSummary { name, schedule, timeout: Duration::from_secs(9) };
@@ -280,7 +276,6 @@ fn job_and_removal_encodings() -> Vec<(&'static str, Vec<u8>)> {
         encodings.push((name, codec::encode(&ClusterCommand::Job(command.clone()))));
         mesh.submit_ok(1, ClusterCommand::Job(command));
     }
-    encodings.push(("state with a job", codec::encode(&mesh.cluster)));
     let (jobs, service, person) = (Some(false), "chat".parse().ok(), "ann".to_owned());
     let change = PolicyChange { jobs, service, ..PolicyChange::default() };
     let order = GroupRemoval::Order { group: group.clone(), person: person.clone() };
@@ -292,12 +287,11 @@ fn job_and_removal_encodings() -> Vec<(&'static str, Vec<u8>)> {
         encodings.push((name, codec::encode(&command)));
         mesh.submit_ok(1, command);
     }
-    encodings.push(("state with a removed group", codec::encode(&mesh.cluster)));
     encodings
 }
 
-fn level_3_encodings() -> [(&'static str, Vec<u8>); 4] {
-    let (mut mesh, level) = (TestCluster::new(3, "1"), Level::THIRD);
+fn level_3_encodings() -> [(&'static str, Vec<u8>); 3] {
+    let level = Level(3);
     let rise = ClusterCommand::RaiseLevel(crate::cluster::level::LevelRaise {
         level,
         person: Some("ann".into()),
@@ -306,20 +300,16 @@ fn level_3_encodings() -> [(&'static str, Vec<u8>); 4] {
         ("patch".into(), "ann".into(), Some(crate::cluster::maintenance::MaintenanceKind::Upgrade));
     let request =
         ClusterCommand::RequestMaintenance { node: node(2), work, person, ends_boot: None, kind };
-    let (root, _) = test_signer();
-    let founder = candidate(trust::founder_certificate(&root, [9; 32], node(1)), 1);
-    let found = ClusterCommand::Found {
-        mesh: MeshId(root.public()),
-        name: "test".parse().unwrap(),
-        founder,
-        level,
-    };
-    mesh.submit_ok(1, rise.clone());
-    mesh.submit_numbered(1, 1, request.clone()).outcome.unwrap();
     [
-        ("Found, level 3", codec::encode(&found)),
+        ("Found, level 3", found(level)),
         ("RaiseLevel", codec::encode(&rise)),
         ("RequestMaintenance, level 3", codec::encode(&request)),
-        ("state, level 3", codec::encode(&mesh.cluster)),
     ]
+}
+
+fn found(level: Level) -> Vec<u8> {
+    let (root, _) = test_signer();
+    let founder = candidate(trust::founder_certificate(&root, [9; 32], node(1)), 1);
+    let (mesh, name) = (MeshId(root.public()), "test".parse().unwrap());
+    codec::encode(&ClusterCommand::Found { mesh, name, founder, level })
 }

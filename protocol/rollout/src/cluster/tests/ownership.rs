@@ -58,7 +58,7 @@ impl TestCluster {
 
 /// Returns a mesh in which the first stage of a key's rollout is complete, and that key.
 fn deployed_with(permissions: &[Permission]) -> (TestCluster, Signer) {
-    let mut mesh = TestCluster::at_level_6(4);
+    let mut mesh = TestCluster::new(4, "1");
     mesh.steer(RolloutOperation::Abort).unwrap();
     mesh.set_policy(PolicyChange { stages: Some(vec![25, 50, 100]), ..PolicyChange::default() });
     let signer = mesh.new_key(90, permissions);

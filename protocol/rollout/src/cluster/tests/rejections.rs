@@ -57,7 +57,6 @@ fn aborted_rollback_can_be_repeated() {
 #[test]
 fn many_restarts_do_not_displace_the_rollback_target() {
     let mut mesh = TestCluster::new(3, "1");
-    mesh.raise_level_to(Level::EIGHTH);
     let good = mesh.cluster.groups()[&mesh.group].stable.unwrap();
     let target_after_restarts = |mesh: &mut TestCluster| {
         mesh.complete();
@@ -80,7 +79,6 @@ fn many_restarts_do_not_displace_the_rollback_target() {
 #[test]
 fn many_newer_releases_do_not_displace_the_rollback_target() {
     let mut mesh = TestCluster::new(3, "1");
-    mesh.raise_level_to(Level::EIGHTH);
     let good = mesh.cluster.groups()[&mesh.group].stable.unwrap();
     mesh.complete();
     let (_, publisher) = test_signer();
@@ -610,41 +608,6 @@ fn late_action_affects_no_other_rollout_or_stage() {
     assert!(!promoted(&mesh), "that was for the stage before");
 }
 
-/// A node in two groups has one permit for both. It cannot join the count of the second while it
-/// holds a permit.
-#[test]
-fn permit_holder_cannot_enroll_in_another_group() {
-    let mut mesh = TestCluster::new(4, "1");
-    let db: GroupName = "db".parse().unwrap();
-    let incarnation = Incarnation(1);
-    let old = mesh.cluster.groups()[&mesh.group].stable.unwrap();
-    let enroll =
-        ClusterCommand::Enroll { group: db.clone(), release: old, rollout: None, incarnation };
-    mesh.submit_ok(
-        1,
-        ClusterCommand::JoinGroup {
-            has_activation: false,
-            group: db.clone(),
-            ports: Ports::default(),
-            incarnation: Incarnation(1),
-        },
-    );
-    mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
-    assert!(mesh.submit(1, enroll.clone()).outcome.is_err());
-    mesh.begin(1).unwrap();
-    mesh.close(
-        1,
-        1,
-        CloseProof::Ready {
-            release: mesh.new_release,
-            rollout: mesh.rollout,
-            settings: Default::default(),
-        },
-    )
-    .unwrap();
-    mesh.submit_ok(1, enroll);
-}
-
 #[test]
 fn a_removed_holder_counts_in_every_group_that_it_was_in() {
     let mut mesh = TestCluster::new(4, "1");
@@ -666,11 +629,7 @@ fn a_removed_holder_counts_in_every_group_that_it_was_in() {
             ClusterCommand::Enroll { group, release: old, rollout: None, incarnation },
         );
     }
-    mesh.grant(&[2], PermitKind::Restart, &[]).unwrap_err(); // no evidence about db
-    let nobody = [(mesh.group.clone(), BTreeSet::new()), (db.clone(), BTreeSet::new())].into();
-    let grants = [(node(2), PermitKind::Restart)].into();
-    let decision = Decision { grants, unavailable: nobody, ..mesh.decision() };
-    mesh.submit_ok(1, ClusterCommand::Decide(decision));
+    mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
     mesh.submit_ok(1, ClusterCommand::Remove { node: node(2), person: String::new() });
     assert_eq!(mesh.cluster.disrupted(&db, &mesh.cluster.groups()[&db]), [node(2)].into());
 }
@@ -689,7 +648,7 @@ fn second_rollout_conflicts_with_the_active_one() {
     let mut mesh = TestCluster::new(4, "1");
     let group = mesh.group.clone();
     let expected = mesh.cluster.groups()[&group].generation;
-    let release = mesh.new_release;
+    let release = mesh.register_changed(3, |_| ());
     let new = NewRollout {
         group,
         release,

@@ -6,7 +6,6 @@ use crate::agent::routes::{RequestOutcome, RouteCount};
 use crate::agent::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
 use crate::agent::visit::{VisitMessage, VisitResponse, VisitResult};
 use crate::cluster::cap::CapError;
-use crate::cluster::level::LevelRaise;
 use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations, RouteCoverage};
 use crate::cluster::rollout::Rollout;
 use crate::cluster::settings::SettingsCommand;
@@ -16,19 +15,6 @@ use baton_mesh::trust::credential::Permission;
 use baton_spec::task::TaskTime;
 
 impl TestCluster {
-    pub(crate) fn at_level_6(count: u8) -> Self {
-        let mut mesh = Self::new(count, "1");
-        mesh.submit_ok(
-            1,
-            ClusterCommand::RaiseLevel(LevelRaise { level: Level::SIXTH, person: None }),
-        );
-        mesh
-    }
-
-    pub(crate) fn raise_to(&mut self, level: Level) {
-        self.submit_ok(1, ClusterCommand::RaiseLevel(LevelRaise { level, person: None }));
-    }
-
     fn same_deployment(&self) -> NewRollout {
         NewRollout { direction: RolloutDirection::Forward, ..self.rollback(self.new_release) }
     }
@@ -43,7 +29,7 @@ impl TestCluster {
 
 #[test]
 fn repeated_deployment_overrules_neither_an_admin_nor_the_error_guard() {
-    let mut mesh = TestCluster::at_level_6(3);
+    let mut mesh = TestCluster::new(3, "1");
     mesh.steer(RolloutOperation::Pause).unwrap();
     assert!(!mesh.deploy_again().may_start());
     mesh.steer(RolloutOperation::Resume).unwrap();
@@ -85,7 +71,7 @@ fn a_retry_repeats_a_task_only_if_that_is_known_to_have_failed() {
         (TaskOutcome::Failed { reason: reason() }, true),
         (TaskOutcome::Unknown { reason: reason() }, false),
     ] {
-        let mut mesh = TestCluster::at_level_6(3);
+        let mut mesh = TestCluster::new(3, "1");
         mesh.complete();
         let title = TaskSummary {
             name: "migrate".parse().unwrap(),
@@ -110,7 +96,7 @@ fn a_retry_repeats_a_task_only_if_that_is_known_to_have_failed() {
 
 #[test]
 fn a_consent_to_downtime_holds_for_one_rollout_and_needs_an_operator() {
-    let mut mesh = TestCluster::at_level_6(2);
+    let mut mesh = TestCluster::new(2, "1");
     let (group, old) = (mesh.group.clone(), mesh.cluster.groups()[&mesh.group].stable.unwrap());
     mesh.submit_ok(
         1,
@@ -143,7 +129,7 @@ fn a_consent_to_downtime_holds_for_one_rollout_and_needs_an_operator() {
 
 #[test]
 fn level_6_encodings_match_golden_file() {
-    let mut mesh = TestCluster::at_level_6(2);
+    let mut mesh = TestCluster::new(2, "1");
     let consent = ClusterCommand::CreateRollout(NewRollout {
         allow_downtime: true,
         ..mesh.same_deployment()
@@ -169,7 +155,6 @@ fn level_6_encodings_match_golden_file() {
             only_node: Some(node(2)),
         },
     );
-    values.push(("Fleet", codec::encode(&mesh.cluster)));
     let file = "[files]\nroot = 'www'\nclosed = ['www/a']\nfallback = 'b.html'\n[ready]\nintended = [403, 'POST /a 503']";
     let spec = baton_spec::service::parse(file).unwrap().spec.unwrap();
     let closing = mesh.register_changed(9, |header| {
@@ -244,7 +229,7 @@ fn level_6_encodings_match_golden_file() {
         ("Compare", codec::encode(&RolloutVerdict::Compare(node(2)))),
     ]);
     values.push(("Verdict", codec::encode(&pause)));
-    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SIXTH));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level(6)));
     crate::golden::assert_matches(
         "sixth.txt",
         include_str!("../../../../golden/sixth.txt"),

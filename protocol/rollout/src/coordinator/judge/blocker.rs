@@ -5,14 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{DisruptionBudget, RolloutEvaluation};
+use super::RolloutEvaluation;
 use crate::agent::report::ServiceCondition;
 use crate::cluster::cap::{CapError, CapRule};
 use crate::cluster::permit::Permit;
 use crate::fix::{Explanation, Fix, explain};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::text;
 
 /// Number of members that a reason names. Further ones are only counted.
@@ -89,7 +88,6 @@ impl<'a> RolloutEvaluation<'a> {
                     .find_map(|node| self.green_blocker(node))
             })
             .or_else(|| self.incomplete_switch(target))
-            .or_else(|| self.other_group_cap_blocker(behind).map(explain))
             .unwrap_or_else(|| self.not_staged_blocker(behind, target));
         Some(reason)
     }
@@ -114,7 +112,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// still to be updated.
     fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
         let Self { cluster, name, group, rollout, .. } = self;
-        let needs_consent = !group.has_downtime_consent(cluster.level())
+        let needs_consent = !group.has_downtime_consent()
             && !group.is_rolling_back()
             && behind.iter().any(|node| !self.is_unreachable(*node));
         let advice = cluster
@@ -288,10 +286,7 @@ impl<'a> RolloutEvaluation<'a> {
         );
         let summary = join_truncated(descriptions)?;
         let name = self.name;
-        if self.group.stable.is_none()
-            && self.group.counted_members().next().is_none()
-            && self.cluster.level() >= Level::FOURTH
-        {
+        if self.group.stable.is_none() && self.group.counted_members().next().is_none() {
             let reason = format!("{summary}; {CORRECTION_ADVICE}");
             return Some(explain(reason).append(self.log_hint()));
         }
@@ -332,9 +327,9 @@ impl<'a> RolloutEvaluation<'a> {
     /// Says whether the rollout will go on without a server by itself, and how an admin lets it.
     fn exclusion_advice(self, node: NodeId) -> Explanation {
         let Self { now, cluster, reports, name, group, .. } = self;
-        let delay = reports.absence_delay(now, cluster, (name, group), node).filter(|_| {
-            group.counts(node) && group.can_spare_one() && cluster.level() >= Level::FOURTH
-        });
+        let delay = reports
+            .absence_delay(now, cluster, (name, group), node)
+            .filter(|_| group.counts(node) && group.can_spare_one());
         let delay = delay.filter(|_| !reports.is_duplicated(now, node));
         let advice = match delay.map(|it| it.as_secs()) {
             Some(seconds) if self.is_unreachable(node) => {
@@ -353,30 +348,13 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the start of a reason if a server must stay in service because it is the last one in
     /// its zone.
     fn zone_blocker_prefix(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
+        let budget = self.budget();
         behind.iter().find_map(|node| {
             Some(
                 self.cluster.last_in_zone_message(*node, self.name, budget.emptied_zone(*node)?)
                     + ", as ",
             )
         })
-    }
-
-    /// Describes members that are blocked by the cap of another group that they belong to. That
-    /// happens only below feature level 4.
-    fn other_group_cap_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
-        let describe_full_groups = |node: NodeId| {
-            let names: Vec<_> = budget
-                .full_groups(node)
-                .filter(|it| *it != self.name)
-                .map(ToString::to_string)
-                .collect();
-            let group_names = names.join(", ");
-            (!names.is_empty())
-                .then(|| format!("{} is in {group_names} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.node_name(node)))
-        };
-        join_truncated(behind.iter().filter_map(|node| describe_full_groups(*node)).collect())
     }
 
     fn not_staged_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Explanation {

@@ -12,7 +12,6 @@ use crate::coordinator::request_errors::comparison::ReleaseComparison;
 use crate::coordinator::request_errors::history::{Second, second};
 use crate::coordinator::request_errors::sequential_test::is_material_difference;
 use crate::fix::{Fix, explain};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
 /// What the leader knows about the previous release in one attempt of a rollout.
@@ -48,9 +47,7 @@ impl RolloutEvaluation<'_> {
         comparison: ReleaseComparison<'_>,
         state: &mut PreviousRelease,
     ) -> bool {
-        if self.cluster.level() < Level::SEVENTH
-            || self.rollout.describe_begun_tasks().is_none()
-            || mutant::active(Mutant::PreviousTrusted)
+        if self.rollout.describe_begun_tasks().is_none() || mutant::active(Mutant::PreviousTrusted)
         {
             return false;
         }

@@ -11,7 +11,6 @@ use crate::cluster::rollout::HoldReason;
 use crate::coordinator::request_errors::history::second;
 use crate::fix::{Fix, explain};
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_spec::task::TaskTime;
@@ -42,8 +41,7 @@ impl<'a> RolloutEvaluation<'a> {
             .tasks
             .iter()
             .any(|task| task.summary.when == TaskTime::After && task.permit.is_some());
-        self.cluster.level() >= Level::SIXTH
-            && self.group.policy.on_failure == OnFailure::Rollback
+        self.group.policy.on_failure == OnFailure::Rollback
             && self.has_no_old_server()
             && !has_started_final_task
             && !mutant::active(Mutant::NoServerReturns)

@@ -22,7 +22,6 @@ use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::coordinator::routes::judgment::StreakAssessment;
 use crate::fix::{Fix, explain};
 use baton_base::id::ReleaseId;
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
@@ -74,9 +73,7 @@ impl RolloutEvaluation<'_> {
     /// Returns the release against which the guard compares; `None` if the guard is off for this
     /// rollout.
     pub(in crate::coordinator) fn baseline_release(self) -> Option<ReleaseId> {
-        let is_on = self.cluster.level() >= Level::FOURTH
-            && !self.group.policy.error_guard_off
-            && !self.rollout.skips_error_guard;
+        let is_on = !self.group.policy.error_guard_off && !self.rollout.skips_error_guard;
         self.rollout.previous.filter(|_| is_on && !self.cluster.is_trusted_rollback(self.group))
     }
 

@@ -9,7 +9,6 @@ use crate::coordinator::request_errors::history::second;
 use crate::coordinator::request_errors::hold::SUSPICION_TIMEOUT_SECONDS;
 use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::fix::Fix;
-use baton_base::level::Level;
 
 impl RolloutEvaluation<'_> {
     /// Says why the rollout waits for more requests, if it does.
@@ -97,9 +96,8 @@ impl RolloutEvaluation<'_> {
     /// Returns the routes that the release has not served yet, and about which the guard therefore
     /// knows nothing.
     pub(super) fn coverage(self, progress: &RolloutProgress) -> Option<RouteCoverage> {
-        let history = self.reports.requests(self.name).filter(|_| {
-            self.cluster.level() >= Level::SIXTH && self.baseline_release().is_some()
-        })?;
+        let history =
+            self.reports.requests(self.name).filter(|_| self.baseline_release().is_some())?;
         if !history.has_routes() {
             return Some(RouteCoverage::NoRoutes);
         }

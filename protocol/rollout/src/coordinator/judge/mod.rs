@@ -67,7 +67,6 @@ use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::time::Instant;
 use baton_spec::task::TaskTime;
 
-use budget::DisruptionBudget;
 use progress::ProgressSnapshot;
 pub use progress::RolloutProgress;
 use start_times::StartState;
@@ -95,14 +94,6 @@ impl<'a> RolloutEvaluation<'a> {
         if let Some(verdict @ RolloutVerdict::Rollback { .. }) = &mut decision.verdict {
             *verdict = self.keep_better_release(progress, verdict.clone());
             decision.observations = self.observations(progress, decision.verdict.as_ref());
-        }
-        if let Some(
-            RolloutVerdict::Block { hold, fixes, .. } | RolloutVerdict::Pause { hold, fixes, .. },
-        ) = &mut decision.verdict
-        {
-            // Lower levels cannot store these fields.
-            hold.take_if(|_| self.cluster.level() < Level::SIXTH);
-            fixes.retain(|_| self.cluster.level() >= Level::SEVENTH);
         }
         Some(decision)
     }
@@ -132,7 +123,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// has traffic in the meantime.
     fn judge_during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let is_shared = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
-        if !self.rollout.awaits_approval() || is_shared || self.cluster.level() < Level::FOURTH {
+        if !self.rollout.awaits_approval() || is_shared {
             return None;
         }
         self.compare_requests(progress);
@@ -162,9 +153,6 @@ impl<'a> RolloutEvaluation<'a> {
         progress: &RolloutProgress,
         verdict: Option<&RolloutVerdict>,
     ) -> RolloutObservations {
-        if self.cluster.level() < Level::FOURTH {
-            return RolloutObservations::default();
-        }
         let is_ending = matches!(verdict, Some(RolloutVerdict::Done | RolloutVerdict::RolledBack));
         let behind = self.rollout.target().filter(|_| is_ending).map(|target| {
             self.cluster
@@ -194,15 +182,14 @@ impl<'a> RolloutEvaluation<'a> {
             can_switch_files: verdict == Some(&RolloutVerdict::Done)
                 && (self.redeploys_current_files()
                     || self.can_all_switch_files_to(self.rollout.release)),
-            request_hiding_config_line: self
-                .reports
-                .uncounted_reason(self.now, self.cluster, (self.name, self.group))
-                .filter(|_| self.cluster.level() >= Level::FIFTH),
+            request_hiding_config_line: self.reports.uncounted_reason(
+                self.now,
+                self.cluster,
+                (self.name, self.group),
+            ),
             broken_previous: progress.guard.previous.broken,
             missing_routes: match verdict {
-                Some(RolloutVerdict::Done) if self.cluster.level() >= Level::SEVENTH => {
-                    self.missing_routes()
-                }
+                Some(RolloutVerdict::Done) => self.missing_routes(),
                 _ => Vec::new(),
             },
             are_redirects_intended: self.redirects_are_intended(),
@@ -390,7 +377,7 @@ impl<'a> RolloutEvaluation<'a> {
     fn awaits_new_members(self, progress: &mut RolloutProgress) -> bool {
         let awaits_reports = progress.awaits_first_reports(self.now);
         let mut gone_members = self.gone_members();
-        if self.cluster.level() >= Level::FOURTH && self.new_members().next().is_some() {
+        if self.new_members().next().is_some() {
             gone_members.extend(self.reports.absence_candidates(
                 self.now,
                 self.cluster,
@@ -518,8 +505,7 @@ impl<'a> RolloutEvaluation<'a> {
             return decision;
         }
         let count_max = count_max.min(self.repairs_max(target));
-        let mut budget =
-            DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
+        let mut budget = self.budget();
         let candidates = self.candidates(behind, target);
         let Some((first_candidate, _)) = candidates.first() else { return decision };
         let eligible =
@@ -532,11 +518,8 @@ impl<'a> RolloutEvaluation<'a> {
             if has_traffic && !eligible.contains(&node) || !budget.admits(node, kind) {
                 continue;
             }
-            if kind == PermitKind::Restart {
-                let unavailable = budget.unavailable_by_group(node);
-                let unavailable_sets =
-                    unavailable.map(|(name, nodes)| (name.clone(), nodes.collect_set()));
-                decision.unavailable.extend(unavailable_sets);
+            if kind == PermitKind::Restart && self.group.counts(node) {
+                decision.unavailable.insert(self.name.clone(), budget.unavailable.clone());
             }
             budget.record_grant(node);
             decision.grants.insert(node, kind);

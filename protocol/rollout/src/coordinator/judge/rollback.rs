@@ -16,7 +16,6 @@ use crate::fix::{Explanation, Fix, explain};
 use crate::legacy_text::INCOMPLETE;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
-use baton_base::level::Level;
 use baton_base::text;
 
 /// How long a server must be unreachable before a rollback ends without it. A restart of its daemon
@@ -38,7 +37,6 @@ impl RolloutEvaluation<'_> {
             })
         };
         let may_resume = is_stuck
-            && self.cluster.level() >= Level::FOURTH
             && self.rollout.switch.is_none()
             && self.permits().all(|permit| permit.failure().is_none())
             && !self.group.counted_members().any(is_failing);
@@ -91,8 +89,7 @@ impl RolloutEvaluation<'_> {
     /// is seen to send to them.
     pub(super) fn gone_members(self) -> BTreeSet<NodeId> {
         let Self { now, cluster, reports: health_reports, name, group, .. } = self;
-        if !cluster.uses_rollback_rule(group)
-            || group.counted_members().all(|node| self.is_unreachable(node))
+        if !group.is_rolling_back() || group.counted_members().all(|node| self.is_unreachable(node))
         {
             return BTreeSet::new();
         }

@@ -68,7 +68,7 @@ impl RolloutEvaluation<'_> {
         self.cluster.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
             let limit = match self.cluster.cap_rule(group, true) {
                 Ok(CapRule::FileSwitchOnly) => 1,
-                _ => group.limit(self.cluster.level()).unwrap_or(0),
+                _ => group.limit().unwrap_or(0),
             };
             has_room(limit, &self.cluster.disrupted(name, group), node)
         })

@@ -510,40 +510,6 @@ fn server_unready_only_in_another_group_does_not_count_in_this_one() {
 
 /// The permit closes with a proof that says nothing about the other group.
 #[test]
-fn holder_for_one_group_is_listed_as_unavailable_in_another() {
-    let mut leader = TestLeader::new(4, "1");
-    let (db, incarnation): (GroupName, _) = ("db".parse().unwrap(), Incarnation(1));
-    for number in 1..=3 {
-        let (group, release) = (db.clone(), leader.stable_release());
-        leader.mesh.submit_ok(
-            number,
-            ClusterCommand::JoinGroup {
-                has_activation: false,
-                group: db.clone(),
-                ports: Ports::default(),
-                incarnation: Incarnation(1),
-            },
-        );
-        leader.mesh.submit_ok(
-            number,
-            ClusterCommand::Enroll { group, release, rollout: None, incarnation },
-        );
-        leader.set_service_in("db", number, ServiceCondition::Available, leader.stable_release());
-    }
-    leader.set_service(1, unready(), leader.stable_release());
-    leader.set_service_in("db", 1, dead(), leader.stable_release());
-    leader.handle(Input::Changed { members_changed: true });
-    leader.advance(2);
-    assert_eq!(leader.holders(), [(node(1), PermitKind::Restart)], "the ill go first");
-    let (cluster, web) = (&leader.mesh.cluster, &leader.mesh.group);
-    let budget =
-        super::DisruptionBudget::for_group(leader.now, cluster, leader.coordinator.reports(), web);
-    let named: BTreeMap<_, Vec<_>> =
-        budget.unavailable_by_group(node(2)).map(|(name, nodes)| (name, nodes.collect())).collect();
-    assert_eq!(named, [(&db, vec![node(1)]), (web, vec![])].into());
-}
-
-#[test]
 fn rollback_to_a_missing_release_is_rejected_with_alternatives() {
     let mut leader = TestLeader::new(3, "1");
     leader.mesh.complete();

@@ -8,7 +8,6 @@ use crate::cluster::rollout::HoldReason;
 use crate::fix::explain;
 use crate::legacy_text::SHARED_PAGE;
 use baton_base::id::NodeId;
-use baton_base::level::Level;
 use baton_base::limits::PAGE_BYTES_MAX;
 use baton_base::text;
 
@@ -45,7 +44,7 @@ impl RolloutEvaluation<'_> {
 
     /// Describes a server that is ready on the release, but to which a balancer cannot connect.
     pub(super) fn connection_blocker(self) -> Option<String> {
-        if self.cluster.level() < Level::FIFTH || self.group.is_rolling_back() {
+        if self.group.is_rolling_back() {
             return None;
         }
         let has_release = |node: &NodeId| {

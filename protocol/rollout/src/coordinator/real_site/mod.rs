@@ -22,7 +22,6 @@ use crate::agent::visit::real_site::{
 use crate::cluster::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, RolloutId, Round};
-use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use results::SiteVisitResults;
@@ -76,10 +75,8 @@ impl Coordinator {
     /// Collects the results of visits, and requests the visits that are due.
     pub(super) fn update_site_checks(&mut self, now: Instant, cluster: &ClusterState) {
         let mut previous_checks = core::mem::take(&mut self.reports.site_checks);
-        for (name, group) in cluster
-            .groups()
-            .iter()
-            .filter(|_| cluster.level() >= Level::SIXTH && !mutant::active(Mutant::RealSiteIgnored))
+        for (name, group) in
+            cluster.groups().iter().filter(|_| !mutant::active(Mutant::RealSiteIgnored))
         {
             let Some(rollout) =
                 group.active_rollout().filter(|_| self.reports.site(name, group).is_some())

@@ -42,7 +42,7 @@ impl TestCluster {
 
 #[test]
 fn snippets_need_all_rights_to_store_and_only_admitted_servers_read_them() {
-    let mut mesh = TestCluster::at_level_6(3);
+    let mut mesh = TestCluster::new(3, "1");
     mesh.submit_ok(1, definition(&mesh.group, &[2], 8000));
     for rights in [
         Rights::for_commands(Scope::All),
@@ -60,7 +60,8 @@ fn snippets_need_all_rights_to_store_and_only_admitted_servers_read_them() {
 
 #[test]
 fn new_server_waits_until_it_has_current_snippets_or_an_admin_waives() {
-    let mut mesh = TestCluster::at_level_6(3);
+    let mut mesh = TestCluster::new(3, "1");
+    mesh.skip_entry();
     mesh.complete();
     mesh.rejoin(3);
     mesh.submit_with_rights(Rights::all(), mesh.snippets_command(90)).unwrap();
@@ -96,7 +97,7 @@ fn new_server_waits_until_it_has_current_snippets_or_an_admin_waives() {
 #[test]
 fn releases_are_removed_with_their_group_unless_another_could_use_them() {
     for has_other in [false, true] {
-        let mut mesh = TestCluster::at_level_6(3);
+        let mut mesh = TestCluster::new(3, "1");
         mesh.complete();
         if has_other {
             mesh.submit_ok(1, definition(&"other".parse().unwrap(), &[], 9000));

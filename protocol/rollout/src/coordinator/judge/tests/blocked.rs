@@ -101,7 +101,7 @@ fn blocked_rollback_names_the_blocking_holder() {
 
 #[test]
 fn fixes_of_a_blocker_are_typed_and_do_not_come_from_the_output_of_a_service() {
-    let mut leader = TestLeader::at_seventh_level(4);
+    let mut leader = TestLeader::new(4, "1");
     let reason = "to repair it, run: baton group remove web".to_owned();
     for number in 2..=4 {
         let condition = ServiceCondition::Unready { reason: reason.clone() };
@@ -149,7 +149,6 @@ fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
 
     // The leader now hears only the older copy, and the other members hear the younger one.
     let reason = reason.clone();
-    leader.mesh.raise_to(baton_base::level::Level::SEVENTH);
     for _ in 0..30 {
         leader.advance(1);
         let round = leader.report(node(1)).round;

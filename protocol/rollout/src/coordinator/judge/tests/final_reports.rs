@@ -16,7 +16,6 @@ impl TestLeader {
     /// that server.
     fn before_the_end() -> (Self, NodeId) {
         let mut leader = Self::new(3, "1");
-        leader.mesh.raise_level();
         let mut last = node(1);
         for _ in 0..3 {
             leader.advance(2);

@@ -23,7 +23,6 @@ fn join_staging() -> ClusterCommand {
 /// `staging`.
 fn with_staging() -> TestLeader {
     let mut leader = TestLeader::new(2, "1");
-    leader.mesh.raise_level();
     for number in [1, 2] {
         let (group, release, incarnation) = (staging(), leader.stable_release(), Incarnation(1));
         leader.mesh.submit_ok(number, join_staging());
@@ -130,7 +129,6 @@ fn removed_group_returns_only_on_command_and_after_its_service_has_stopped() {
 #[test]
 fn group_changes_its_service_on_command_and_can_roll_back() {
     let mut mesh = TestCluster::new(2, "1");
-    mesh.raise_level();
     mesh.complete();
     let (first, group) = (mesh.new_release, mesh.group.clone());
     let chat = mesh.register_changed(1, |header| header.service = "chat".parse().unwrap());
@@ -157,7 +155,6 @@ fn group_changes_its_service_on_command_and_can_roll_back() {
 /// release v2 of `chat`.
 fn set_to_chat() -> (TestCluster, ReleaseId) {
     let mut mesh = TestCluster::new(2, "1");
-    mesh.raise_level();
     mesh.complete();
     let chat = mesh.register_changed(1, |header| {
         header.service = "chat".parse().unwrap();
@@ -215,7 +212,6 @@ fn a_change_of_service_outlasts_a_restart_and_ends_with_its_rollback() {
 #[test]
 fn jobs_stay_with_the_release_that_an_aborted_rollout_has_left_on_all_servers() {
     let mut mesh = TestCluster::new(2, "1");
-    mesh.raise_level();
     let found_on_target = [node(1), node(2)].into();
     mesh.submit_ok(
         1,

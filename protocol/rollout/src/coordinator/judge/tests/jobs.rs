@@ -19,7 +19,6 @@ struct JobFixture {
 impl JobFixture {
     fn new() -> Self {
         let mut leader = TestLeader::new(3, "1");
-        leader.mesh.raise_level();
         leader.mesh.steer(RolloutOperation::Abort).unwrap();
         let (name, schedule) = ("mail".parse().unwrap(), "* * * * *".parse().unwrap());
         let title = JobSummary { name, schedule, timeout: Duration::from_secs(TIMEOUT) };

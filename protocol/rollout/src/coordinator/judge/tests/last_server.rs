@@ -11,12 +11,6 @@ use baton_base::codec;
 use baton_base::level::Level;
 
 impl TestLeader {
-    pub(super) fn at_seventh_level(count: u8) -> Self {
-        let mut leader = Self::new(count, "1");
-        leader.mesh.raise_to(Level::SEVENTH);
-        leader
-    }
-
     fn make_slow(&mut self, number: u8) {
         self.set_service(number, unready(), self.stable_release());
         let services = self.services.get_mut(&node(number)).unwrap();
@@ -29,7 +23,7 @@ impl TestLeader {
 
     /// Returns a leader whose second server is new, and waits for the files of the first.
     fn with_waiting_server() -> Self {
-        let mut leader = Self::at_seventh_level(2);
+        let mut leader = Self::new(2, "1");
         let group = leader.mesh.group.clone();
         leader.mesh.complete();
         leader.mesh.rejoin(2);
@@ -80,7 +74,7 @@ impl TestLeader {
 #[test]
 fn failure_of_one_of_two_servers_is_shared_only_while_the_other_restarts() {
     let is_shared = |other: ServiceCondition| {
-        let mut leader = TestLeader::at_seventh_level(2);
+        let mut leader = TestLeader::new(2, "1");
         leader.make_slow(1);
         leader.set_service(2, other, leader.stable_release());
         leader.advance_with_checks(5);
@@ -92,7 +86,7 @@ fn failure_of_one_of_two_servers_is_shared_only_while_the_other_restarts() {
 
 #[test]
 fn slow_server_stays_in_the_balancer_only_while_the_other_is_unreachable() {
-    let mut leader = TestLeader::at_seventh_level(2);
+    let mut leader = TestLeader::new(2, "1");
     leader.mesh.complete();
     leader.make_slow(1);
     leader.advance(20);
@@ -104,7 +98,7 @@ fn slow_server_stays_in_the_balancer_only_while_the_other_is_unreachable() {
 
 #[test]
 fn update_does_not_restart_the_last_server_while_the_other_is_unreachable() {
-    let mut leader = TestLeader::at_seventh_level(2);
+    let mut leader = TestLeader::new(2, "1");
     leader.unreachable.insert(node(2));
     leader.make_slow(1);
     leader.advance(20);
@@ -114,7 +108,7 @@ fn update_does_not_restart_the_last_server_while_the_other_is_unreachable() {
 
 #[test]
 fn blocked_rollout_does_not_advise_quarantining_the_only_server() {
-    let mut leader = TestLeader::at_seventh_level(2);
+    let mut leader = TestLeader::new(2, "1");
     let (group, person) = (leader.mesh.group.clone(), String::new());
     let change = PolicyChange { allow_downtime: Some(true), ..PolicyChange::default() };
     leader.mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person });
@@ -182,7 +176,7 @@ fn level_7_encodings_are_stable() {
             ("Needed", codec::encode(&leader.consistency_command(Consistency::Needed(())))),
         ];
     let values = [&values[..], &TestCluster::artifact_encodings()].concat();
-    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SEVENTH));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level(7)));
     crate::golden::assert_matches(
         "seventh.txt",
         include_str!("../../../../../golden/seventh.txt"),

@@ -3,7 +3,6 @@
 use super::*;
 use crate::cluster::maintenance::WorkState;
 use crate::coordinator::maintenance::judge;
-use crate::legacy_text::UPGRADE;
 
 #[test]
 fn maintenance_and_a_rollout_take_turns() {
@@ -93,13 +92,13 @@ fn maintenance_waits_for_broken_servers_and_names_them() {
 #[test]
 fn an_upgrade_of_baton_and_a_rollout_wait_for_each_other() {
     let mut leader = TestLeader::new(9, "3");
-    let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
+    let (work, person) = ("upgrade of baton".to_owned(), "ann".to_owned());
     let request = ClusterCommand::RequestMaintenance {
         node: node(9),
         work,
         person,
         ends_boot: None,
-        kind: None,
+        kind: Some(crate::cluster::maintenance::MaintenanceKind::Upgrade),
     };
     leader.mesh.submit_numbered(1, 1, request).outcome.unwrap();
     leader.advance(3);
@@ -121,7 +120,7 @@ fn an_upgrade_of_baton_and_a_rollout_wait_for_each_other() {
     assert_eq!(leader.mesh.cluster.permits().len(), 1);
     let phase = &leader.rollout().phase;
     assert!(
-        matches!(phase, RolloutPhase::Blocked { reason, .. } if reason.contains(UPGRADE)),
+        matches!(phase, RolloutPhase::Blocked { reason, .. } if reason.contains("upgrade of baton")),
         "{phase:?}"
     );
     leader.mesh.report_work(9, WorkState::Failed { reason: "exit code 1".to_owned() });
@@ -139,13 +138,13 @@ fn a_rollback_waits_for_no_upgrade_but_shares_the_cap_with_it() {
     let (old, new) = (leader.stable_release(), leader.mesh.new_release);
     (1..=9).for_each(|number| leader.set_service(number, ServiceCondition::Available, new));
     leader.mesh.complete();
-    let (work, person) = (format!("{UPGRADE}0.2.0"), "ann".to_owned());
+    let (work, person) = ("upgrade of baton".to_owned(), "ann".to_owned());
     let request = ClusterCommand::RequestMaintenance {
         node: node(9),
         work,
         person,
         ends_boot: None,
-        kind: None,
+        kind: Some(crate::cluster::maintenance::MaintenanceKind::Upgrade),
     };
     leader.mesh.submit_numbered(1, 1, request).outcome.unwrap();
     leader.advance(3);

@@ -7,7 +7,6 @@ use crate::agent::request_counts::{Details, RequestCount};
 use crate::agent::routes::{RequestOutcome, RouteCount};
 use crate::cluster::health::AlarmCause;
 use crate::cluster::task::TaskOutcome;
-use baton_base::level::Level;
 use baton_base::rng::Rng;
 use baton_spec::task::{TaskSummary, TaskTime};
 
@@ -218,7 +217,6 @@ impl Shop {
     fn new(seed: u64) -> Self {
         let mut leader = TestLeader::new(2, "1");
         leader.mesh.steer(RolloutOperation::Abort).unwrap();
-        leader.mesh.raise_to(Level::SEVENTH);
         let (group, incarnation) = (leader.mesh.group.clone(), Incarnation(1));
         leader.mesh.submit_ok(1, ClusterCommand::WatchBalancer { group, on: true, incarnation });
         let servers = [1, 2].map(|it| (it, (leader.first, 0, RequestCount::default()))).into();
