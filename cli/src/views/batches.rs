@@ -93,7 +93,7 @@ mod tests {
             "id": "r1", "group": "web", "version": "v2", "previous": "v1", "phase": if back { "rolling-back" } else { "forward" }, "back": back, "over": false,
             "stage": 1, "stages": 1, "total": 20, "arrived": new, "limit": 2, "permits": 0, "seconds_left": 40, "nodes": Vec::from_iter((1..=20).map(node)),
         });
-        serde_json::from_value(view).unwrap()
+        baton_sparse::from_value(view)
     }
 
     #[test]

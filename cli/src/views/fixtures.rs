@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 /// Returns an overview with the hints that follow from this status.
 pub fn overview(status: Value, servers: Value) -> Overview {
-    let status = serde_json::from_value::<MeshStatus>(status).unwrap().with_notices();
+    let status = baton_sparse::from_value::<MeshStatus>(status).with_notices();
     Overview {
         status,
-        servers: serde_json::from_value(servers).unwrap(),
+        servers: baton_sparse::from_value(servers),
         history: Vec::new(),
         audit: Vec::new(),
     }

@@ -590,7 +590,7 @@ mod tests {
             "reason": null, "back": false, "over": false, "leader": "n1", "stage": 1, "stages": 1,
             "total": 3, "arrived": 1, "limit": 1, "permits": 0, "nodes": [],
         });
-        serde_json::from_value(view).unwrap()
+        baton_sparse::from_value(view)
     }
 
     #[test]
@@ -632,7 +632,7 @@ mod tests {
             "name": "web1", "standing": "counted", "version": null, "condition": null, "staged": null,
             "permit": null, "failure": reason,
         });
-        let nodes = vec![serde_json::from_value(node).unwrap()];
+        let nodes = vec![baton_sparse::from_value(node)];
         let before = RolloutView { reason: Some(reason), nodes, ..view("rolling-back") };
         let after = RolloutView { phase: RolloutState::RolledBack, ..before.clone() };
         let printed = [json_events(&before), json_events(&after), vec![final_report(&after)]]

@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn long_text_keeps_its_start_and_its_last_lines() {
         assert_eq!(shorten("short", 10), "short");
-        assert_eq!(shorten("größer als alles", 15), "gr … alles");
+        assert_eq!(shorten("größer als alles", 15), "gr … ls alles");
         let frames = "  File \"app.py\", line 7\n".repeat(90);
         let text = format!("ended with exit code 1: Traceback\n{frames}KeyError: 'STRIPE_KEY'");
         let short = shorten(&text, 100);

@@ -132,7 +132,7 @@ fn shown_output_may_differ_only_in_numbers_ids_spacing_and_omissions() {
     );
     assert!(matches_output("failed requests: 0 of 12", "failed requests: 1 of 19"));
     assert!(!matches_output("done: 2 of 2", "done: 2 of 2 on v1"));
-    assert!(!matches_output("… baton server remove …", "next: baton server remove web2"));
+    assert!(!matches_output("… baton group remove …", "next: baton server remove web2"));
 }
 
 #[test]

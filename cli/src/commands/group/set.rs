@@ -232,7 +232,7 @@ mod tests {
             "max_unavailable": "1", "limit": 1, "obstacle": null, "permits": 0, "rollout": null,
             "watchers": [],
         });
-        let table = groups_table(&[serde_json::from_value(group).unwrap()]);
+        let table = groups_table(&[baton_sparse::from_value(group)]);
         insta::assert_snapshot!(table, @"
         GROUP  VERSION  IN SERVICE  MAX UNAVAILABLE  AT MOST DOWN  QUARANTINED  PERMITS  ROLLOUT  BALANCERS
         web    v1       1/2         1                1 of 2        -            0        -        -

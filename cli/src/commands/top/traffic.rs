@@ -77,7 +77,7 @@ mod tests {
             "traffic": {"step_seconds": 2, "versions": [version]},
         });
         let mut group = two_servers().status.groups.remove(0);
-        group.last_rollout = serde_json::from_value(rollout).unwrap();
+        group.last_rollout = baton_sparse::from_value(rollout);
         let expected = [
             "requests during the rollout:",
             "v2: weight 5 %, 41 of 121 requests failed, 1 restart",

@@ -176,6 +176,7 @@ pub struct PolicyView {
     /// Silence after which a server that gets no users leaves the count, in milliseconds; 0 for never.
     pub absent_after_ms: u64,
     /// Regard for the zones of the servers.
+    #[serde(default)]
     pub zones: baton_rollout::cluster::zones::ZonePolicy,
 }
 

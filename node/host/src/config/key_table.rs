@@ -180,7 +180,7 @@ pub const KEYS: &[ConfigKey] = &[
         name: "web_sign_in",
         value_type: ValueType::Switch,
         default: Some("true"),
-        sample: "true",
+        sample: "false",
         doc: &[
             "Whether the web page shows anything only after a sign-in by baton web. Otherwise every user and service of this",
             "server can read it.",

@@ -341,7 +341,7 @@ pub(super) mod tests {
             "voters": ["lb1", "web1", "web2"], "voters_to_spare": 1, "applied": 9, "groups": [group],
             "sites": {"web": {"is_off": false, "views": [{"balancer": "lb1", "status": 200, "milliseconds": 1, "files": 0, "missing": []}]}},
         });
-        serde_json::from_value::<MeshStatus>(status).unwrap().with_notices()
+        baton_sparse::from_value::<MeshStatus>(status).with_notices()
     }
 
     #[test]

@@ -216,7 +216,7 @@ mod tests {
         });
         let node = |name: &str| NodeHealth { node: name.to_owned(), ..NodeHealth::default() };
         Observations {
-            status: serde_json::from_value(status).unwrap(),
+            status: baton_sparse::from_value(status),
             health: MeshHealth { nodes: names.map(node).into(), silent: Vec::new() },
         }
     }

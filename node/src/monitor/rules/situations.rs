@@ -19,10 +19,10 @@ fn observe(group_changes: &Value, health_changes: &Value) -> Observations {
     let mut observations = three_servers();
     let mut group = serde_json::to_value(&groups::tests::status(json!({})).groups[0]).unwrap();
     merge(&mut group, group_changes);
-    observations.status.groups = vec![serde_json::from_value(group).unwrap()];
+    observations.status.groups = vec![baton_sparse::from_value(group)];
     let mut health = serde_json::to_value(&observations.health.nodes[2]).unwrap();
     merge(&mut health, health_changes);
-    observations.health.nodes[2] = serde_json::from_value(health).unwrap();
+    observations.health.nodes[2] = baton_sparse::from_value(health);
     observations
 }
 
@@ -116,7 +116,7 @@ fn page_that_is_broken_since_a_deployment_gets_the_rollback() {
         let mut observations = observe(&json!({"version": "v2"}), &json!({}));
         let view = json!({"balancer": "lb1", "address": "http://lb1/", "problem": "http://lb1/ answers 500", "milliseconds": 1, "files": 0, "missing": []});
         let record = json!({"views": [view], "version": "v2", "last_good_version": last_good_version, "is_off": false});
-        observations.status.sites.insert("web".into(), serde_json::from_value(record).unwrap());
+        observations.status.sites.insert("web".into(), baton_sparse::from_value(record));
         report(&observations)
     };
     assert!(report_with("v1").contains("baton rollback -g web --to v1"));

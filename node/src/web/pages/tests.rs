@@ -32,7 +32,7 @@ fn canary(changes: Value) -> Overview {
     let status = json!({
         "id": "x", "members": 3, "connected": 3, "voters": [], "voters_to_spare": 1, "applied": 9, "groups": [group],
     });
-    let status = serde_json::from_value(status).unwrap();
+    let status = baton_sparse::from_value(status);
     Overview { status, servers: Vec::new(), history: Vec::new(), audit: Vec::new() }
 }
 
@@ -80,7 +80,7 @@ fn pending_approval_is_shown_once_and_not_as_an_outage() {
         "id": "r2", "group": "web", "version": "v2", "phase": "paused", "reason": APPROVAL_REASON, "over": false, "person": "ann",
         "created_at": 0, "awaits_approval": true,
     });
-    overview.history.push(serde_json::from_value(past).unwrap());
+    overview.history.push(baton_sparse::from_value(past));
     let html = render("/groups/web", &overview);
     assert_eq!(html.matches("awaits your approval").count(), 1, "{html}");
     let first = html.split("<button").nth(1).unwrap();

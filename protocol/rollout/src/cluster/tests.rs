@@ -197,8 +197,10 @@ impl TestCluster {
         self.register_as(&test_signer().1, sequence, change)
     }
 
-    /// Adds an empty entry. The ids in the golden files are log indexes.
+    /// Adds an empty entry, and forgets the group's edits. The golden files have log indexes and
+    /// counts of edits.
     pub(crate) fn skip_entry(&mut self) {
+        self.cluster.group_mut(&self.group).unwrap().settings.edits = Default::default();
         self.cluster.apply(self.cluster.applied().next(), &CommittedEntry::Nothing);
     }
 

@@ -23,14 +23,17 @@ fn migrated(mesh: &mut Mesh, number: u8, mut state: ClusterState, term: u64) -> 
     Host::new(Node::start(config, mesh.now, TODAY, &disk.into()).unwrap())
 }
 
-/// Returns a mesh, and its states with no group, with the group `a`, and with `a` and `b`.
+/// Returns a mesh, and its states before each of three new groups.
 fn history() -> (Mesh, [ClusterState; 3]) {
     let mut mesh = Mesh::voters();
+    mesh.restart(FOUNDER);
+    mesh.advance(20);
     let states = ["a", "b", "c"].map(|group| {
         let state = mesh.host(FOUNDER).peer.cluster().clone();
         let (group, person) = (group.parse().unwrap(), String::new());
         mesh.submit(FOUNDER, Operation::SetGroup { group, change: Default::default(), person });
         mesh.advance(2);
+        assert_eq!(mesh.host(FOUNDER).peer.cluster().groups().len(), state.groups().len() + 1);
         state
     });
     (mesh, states)
@@ -77,6 +80,6 @@ fn founder_from_an_old_backup_follows_the_running_mesh() {
     mesh.advance(20);
     add(&mut mesh, founder);
     for Host { peer, .. } in &mesh.hosts {
-        assert_eq!((peer.cluster().groups().len(), peer.cluster().awaits_new_log()), (3, false));
+        assert_eq!((peer.cluster().groups().len(), peer.cluster().awaits_new_log()), (4, false));
     }
 }

@@ -283,7 +283,9 @@ fn facts(cluster: &ClusterState) -> String {
         let rollouts =
             it.rollouts.iter().map(|it| (it.id, it.release, std::mem::discriminant(&it.phase)));
         let members = it.members.iter().map(|(node, it)| (*node, it.state, it.running));
-        let document = GroupDocument { generation: None, ..cluster.document(name) };
+        let mut document = GroupDocument { generation: None, ..cluster.document(name) };
+        // A group that the tail creates gets today's default.
+        document.policy.zones = Default::default();
         let variables = it.settings.revision(it.settings.in_force);
         (
             document,

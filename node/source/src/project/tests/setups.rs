@@ -19,8 +19,8 @@ fn mesh(groups: &[(&str, &str, u16)]) -> setup::MeshOverview {
         json!({"name": name, "service": service, "counted": 1, "members": 1, "max_unavailable": "1", "permits": 0, "watchers": [], "settings": settings})
     });
     setup::MeshOverview {
-        nodes: serde_json::from_value(json!(nodes)).unwrap(),
-        groups: serde_json::from_value(groups.collect()).unwrap(),
+        nodes: baton_sparse::from_value(json!(nodes)),
+        groups: baton_sparse::from_value(groups.collect()),
         root_prefixes: ["web1", "web2"]
             .map(|name| (name.to_owned(), format!("ssh {name} sudo")))
             .into(),

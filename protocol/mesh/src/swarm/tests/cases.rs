@@ -1,6 +1,6 @@
 //! Unit tests of a single swarm: hostile messages, limits, and priorities.
 
-use crate::chunk::ChunkSet;
+use crate::chunk::{ChunkRef, ChunkSet};
 use crate::membership::FULL_MESH_MAX;
 use std::collections::BTreeSet;
 
@@ -8,6 +8,7 @@ use super::super::*;
 use super::network::{chunks, id};
 use super::object;
 use baton_base::codec;
+use baton_base::id::ChunkHash;
 use baton_base::machine::Machine;
 use baton_base::time::Instant;
 
@@ -25,7 +26,9 @@ fn connect(swarm: &mut Swarm, node: usize) {
 }
 
 fn want(swarm: &mut Swarm, have: Bitmap) {
-    let chunks = chunks(have.len() as usize, 1);
+    // Each chunk is a block.
+    let chunks =
+        vec![ChunkRef { hash: ChunkHash([0; 32]), len: 100_000 }; have.len() as usize].into();
     let want = WantedObject { object: object(), chunks, have, is_origin: false, priority: 0 };
     swarm.handle(Instant::ZERO, Input::Want(want));
 }

@@ -5,7 +5,8 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use baton_base::codec::Field;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::values::{ByteSize, ConfigDuration, list, one, optional};
 use crate::external_balancer::IpNetwork;
@@ -16,7 +17,7 @@ pub const CDN_NETWORKS_MAX: usize = 512;
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Settings for each nginx that baton sets up.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct SiteSettings {
@@ -33,12 +34,34 @@ pub struct SiteSettings {
     #[serde(deserialize_with = "one")]
     pub default_server: bool,
     /// Whether a cookie keeps each user on one server, until that server drains or fails.
-    #[serde(serialize_with = "Field::<7>::serialize", deserialize_with = "affinity")]
+    #[serde(deserialize_with = "affinity")]
     pub affinity: bool,
 }
 
 fn affinity<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
     if input.is_human_readable() { one(input) } else { Field::<7>::deserialize(input) }
+}
+
+/// A text has `affinity` only if it is on: the audit log of level 7 quotes it that way.
+/// `skip_serializing_if` would also leave the field out of a binary frame, which has no keys.
+impl Serialize for SiteSettings {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct FromLevel7(#[serde(with = "Field::<7>")] bool);
+
+        let Self { request_timeout, max_upload, cdn, default_server, affinity } = self;
+        let has_affinity_key = *affinity || !output.is_human_readable();
+        let mut table =
+            output.serialize_struct("SiteSettings", 4 + usize::from(has_affinity_key))?;
+        table.serialize_field("request_timeout", request_timeout)?;
+        table.serialize_field("max_upload", max_upload)?;
+        table.serialize_field("cdn", cdn)?;
+        table.serialize_field("default_server", default_server)?;
+        if has_affinity_key {
+            table.serialize_field("affinity", &FromLevel7(*affinity))?;
+        }
+        table.end()
+    }
 }
 
 impl SiteSettings {

@@ -44,7 +44,6 @@ impl TestCluster {
     fn idle() -> Self {
         let mut mesh = Self::new(3, "1");
         mesh.skip_entry();
-        mesh.cluster.groups.get_mut(&mesh.group).unwrap().policy.zones = Default::default();
         mesh.complete();
         mesh
     }

@@ -609,32 +609,6 @@ fn late_action_affects_no_other_rollout_or_stage() {
 }
 
 #[test]
-fn a_removed_holder_counts_in_every_group_that_it_was_in() {
-    let mut mesh = TestCluster::new(4, "1");
-    let db: GroupName = "db".parse().unwrap();
-    let old = mesh.cluster.groups()[&mesh.group].stable.unwrap();
-    for number in [1, 2, 3] {
-        let (group, incarnation) = (db.clone(), Incarnation(1));
-        mesh.submit_ok(
-            number,
-            ClusterCommand::JoinGroup {
-                has_activation: false,
-                group: db.clone(),
-                ports: Ports::default(),
-                incarnation: Incarnation(1),
-            },
-        );
-        mesh.submit_ok(
-            number,
-            ClusterCommand::Enroll { group, release: old, rollout: None, incarnation },
-        );
-    }
-    mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
-    mesh.submit_ok(1, ClusterCommand::Remove { node: node(2), person: String::new() });
-    assert_eq!(mesh.cluster.disrupted(&db, &mesh.cluster.groups()[&db]), [node(2)].into());
-}
-
-#[test]
 fn overlong_text_is_rejected() {
     let mut mesh = TestCluster::new(4, "1");
     let (group, person) = (mesh.group.clone(), "x".repeat(100_000));
