@@ -27,7 +27,7 @@ fn servers_join_without_ssh_and_join_reports_a_closed_port() {
     let token = make_token.run(&lab).assert_code(0).stdout;
     let joined = join.run_with_input(&lab, &token).assert_code(0);
     assert!(joined.stdout.contains("web2 is a member of mesh acme"), "{joined:?}");
-    let slow = "[Service]\nExecStart=\nExecStart=sh -c 'sleep 1; exec baton node'\n";
+    let slow = "[Service]\nExecStart=\nExecStart=sh -c 'sleep 1; exec baton daemon'\n";
     web2.put_file("/run/systemd/system/baton.service.d/slow.conf", slow);
     web2.shell("systemctl daemon-reload && systemctl restart baton && baton status").assert_code(0);
     web2.reboot();

@@ -290,7 +290,7 @@ impl<'a> DrillEnvironment<'a> {
         let pids = || {
             let namespace = server.output("readlink /proc/self/ns/pid");
             let pgrep = format!(
-                "for pid in $(pgrep -f '^/usr/bin/baton node'); do \
+                "for pid in $(pgrep -f '^/usr/bin/baton daemon'); do \
                  [ $(readlink /proc/$pid/ns/pid) = '{namespace}' ] && grep -qx disk /proc/$pid/task/*/comm && echo $pid; done"
             );
             run(Command::new("sh").args(["-c", &pgrep])).stdout
