@@ -291,7 +291,9 @@ impl Replica {
             return;
         }
         let Ok(cluster) = codec::decode_large::<ClusterState>(bytes) else { return };
-        if cluster.recency() <= self.cluster().recency() {
+        // A voter that has lost its log must not count as one that has compared it.
+        let is_borrowed = cluster.awaits_new_log() && self.cluster().mesh().is_none();
+        if is_borrowed || cluster.recency() <= self.cluster().recency() {
             return;
         }
         if cluster.needs_migration() {

@@ -15,7 +15,7 @@ use crate::options::global::GlobalOptions;
 use crate::options::node_config::load_config;
 use crate::terminal::output::print_done;
 
-/// Convert the data of baton 0.6 or older, which the daemon has asked for.
+/// Convert data below level 7, which the daemon has asked for.
 ///
 /// Run it once on each server, beginning with the founder, while the daemon is stopped. Everything that the mesh has stored is
 /// carried over, and the old files stay. The mesh goes on once the founder and a majority of the voters are migrated.
@@ -71,7 +71,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         not_carried_over.push(format!("the processes of {groups}: the daemon starts them anew"));
     }
     let mut lines = vec![format!(
-        "this server is migrated from format {format}, with the last {tail_length} entries of its log. Its old files are in {}",
+        "this server is migrated from format {format} (entries of its log applied: {tail_length}). Its old files are in {}",
         old_files.display()
     )];
     lines.extend(

@@ -3,6 +3,7 @@
 //! Everything is read before anything is changed. One rename replaces the state, so a crash leaves
 //! the old data or the new.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use baton_base::codec;
@@ -49,17 +50,21 @@ pub async fn migrate(
         return Err(MeshRestoreError::Refused(format!("{} is in no mesh", dir.display())));
     }
     let store = Store::open(dir)?;
-    let disk = if path.exists() { state_db::read_copy(&path)? } else { Default::default() };
+    let no_state = |cause: &dyn Display| {
+        MeshRestoreError::Refused(format!(
+            "{cause}. Migrate the other servers. If this one is the founder, then run on another: baton recover --off NAME. \
+             Otherwise its daemon fetches the state from them. With data of 0.1, it must join again"
+        ))
+    };
+    let disk = state_db::read_copy(&path).map_err(|error| no_state(&error))?;
+    let stored = disk.get(&DiskKey::ClusterState);
+    let stored = stored.ok_or_else(|| no_state(&format!("{} has no state", path.display())))?;
     let Some(mut migration) =
         Migration::new(&disk, is_format_1, skips_tail).map_err(unreadable(&path))?
     else {
         let Some(file) = old_mesh_file else { return Ok(None) };
         // An earlier attempt has ended just before its last step.
-        let state = disk.get(&DiskKey::ClusterState).ok_or_else(|| {
-            let text = "this server has never been a member of its mesh: remove the file mesh, and join with a new token";
-            MeshRestoreError::Refused(text.to_owned())
-        })?;
-        let state = codec::decode_large(state).map_err(unreadable(&path))?;
+        let state = codec::decode_large(stored).map_err(unreadable(&path))?;
         format_v1::store_mesh_file(dir, file, &state)?;
         return Ok(Some(summary(dir, 1, &state)));
     };
@@ -68,7 +73,7 @@ pub async fn migrate(
     let is_founder = migration.state.founder().is_some_and(|founder| Some(founder) == node);
     if is_founder && root.is_none() {
         return Err(MeshRestoreError::Refused(format!(
-            "this server begins the new log, and needs the root key: put it at {}",
+            "this server begins the new log, and needs the root key of its mesh: put it at {}",
             KeyFile::Root.path(dir).display()
         )));
     }

@@ -7,6 +7,7 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::os::unix::fs::MetadataExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -99,6 +100,10 @@ fn replace_file(path: &Path, writes: &[Write]) -> Result<(), redb::Error> {
     let temporary_path = path.with_extension("new");
     FileAccess::Private.open_or_create(&temporary_path)?.set_len(0)?;
     commit(&Database::create(&temporary_path)?, writes)?;
+    // Root may run this for a daemon of another user.
+    if let Ok(old) = path.metadata() {
+        std::os::unix::fs::chown(&temporary_path, Some(old.uid()), Some(old.gid()))?;
+    }
     Ok(std::fs::rename(&temporary_path, path)?)
 }
 

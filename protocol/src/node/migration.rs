@@ -16,6 +16,7 @@ use baton_base::disk::{DiskKey, DiskValue, Write};
 use baton_base::id::{LogIndex, NodeId, VoterId};
 use baton_base::level::Level;
 use baton_base::machine::Machine as _;
+use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_mesh::consensus::StoredLog;
 use baton_mesh::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
@@ -113,8 +114,12 @@ impl Node {
         let position = cluster.members().keys().position(|node| *node == local);
         let (Some(root), Some(position), true) = (&self.config.recovery_key, position, is_ready)
         else {
-            let next = self.sessions.members().find(|it| self.is_voter(*it) && !is_compared(it));
-            next.inspect(|voter| self.replica.handle(now, replica::Input::Compare(*voter)));
+            // At random, because a voter without a state never answers.
+            let others =
+                self.sessions.members().filter(|it| self.is_voter(*it) && !is_compared(it));
+            if let Some(voter) = Rng::new(now.as_micros()).pick(&Vec::from_iter(others)) {
+                self.replica.handle(now, replica::Input::Compare(*voter));
+            }
             return;
         };
         // If the founder has left, several servers may get here. The highest index wins.

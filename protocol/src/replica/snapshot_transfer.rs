@@ -111,9 +111,10 @@ impl Replica {
             self.outputs.push_back(Output::Fetched(download.index, bytes));
         } else if is_intact {
             self.install(now, download.index, &download.bytes);
-            match self.cluster().awaits_new_log() {
-                true => _ = self.compared.insert(download.from),
-                false => self.pull(now, download.from),
+            if self.cluster().awaits_new_log() {
+                self.compared.insert(download.from);
+            } else if self.cluster().mesh().is_some() {
+                self.pull(now, download.from);
             }
         }
     }

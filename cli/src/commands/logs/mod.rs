@@ -164,7 +164,7 @@ async fn run_from_laptop(
     if !host.contains('@') {
         let entry_server = laptop.connect()?;
         if entry_server
-            .run_json::<Vec<NodeView>>("nodes", Input::Empty)?
+            .run_json::<Vec<NodeView>>("server list", Input::Empty)?
             .iter()
             .any(|it| it.name == *host && it.connected)
         {

@@ -44,6 +44,9 @@ pub struct MeshStatus {
     pub connected: usize,
     /// Leader of the log.
     pub leader: Option<String>,
+    /// Whether this server is migrated, and waits for the others.
+    #[serde(default)]
+    pub awaits_migration: bool,
     /// Voters of the log.
     pub voters: Vec<String>,
     /// Number of voters that can be lost without losing the quorum, with the links that exist.
@@ -204,6 +207,7 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         members: cluster.members().len(),
         connected: local_node.connected().count() + 1,
         leader: local_node.leader().map(|node| cluster.node_name(node)),
+        awaits_migration: cluster.awaits_new_log(),
         voters_to_spare: links.voters_to_spare(now, &voter_nodes),
         missing_links,
         voters,

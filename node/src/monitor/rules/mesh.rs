@@ -47,6 +47,11 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
 
 fn quorum_problem(observations: &Observations) -> Option<Problem> {
     let status = &observations.status;
+    if status.awaits_migration {
+        return Some(ProblemKind::Quorum.with_message(
+            "there is no leader until the founder and a majority of the voters have run baton migrate, and their daemons",
+        ));
+    }
     let silent_voters =
         Vec::from_iter((status.voters.iter()).filter(|name| {
             observations.health.silent.contains(name) && !observations.is_heard(name)

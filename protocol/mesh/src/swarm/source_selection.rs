@@ -26,8 +26,9 @@ const PIPELINE_MIN: u64 = 2;
 /// Cost factor of a block from another zone. Outweighs a full pipeline of requests to a neighbor in
 /// the local zone.
 const REMOTE_ZONE_COST: u64 = 1_000;
-/// Cost factor of a block from the origin, whose uplink all nodes share.
-const ORIGIN_COST: u64 = 4;
+/// Cost factor of a block from the origin, whose uplink all nodes share. Outweighs the
+/// shortest full pipeline to another neighbor, whatever the jitter.
+const ORIGIN_COST: u64 = 6;
 
 impl Swarm {
     /// Requests as many blocks as may be in flight at once.

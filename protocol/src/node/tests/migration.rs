@@ -83,3 +83,21 @@ fn founder_from_an_old_backup_follows_the_running_mesh() {
         assert_eq!((peer.cluster().groups().len(), peer.cluster().awaits_new_log()), (4, false));
     }
 }
+
+#[test]
+fn voter_that_has_lost_its_state_is_no_part_of_the_majority() {
+    let (mut old, [stale, _, committed]) = history();
+    let mut mesh = Mesh { hosts: Vec::new(), now: old.now };
+    add(&mut mesh, migrated(&mut old, FOUNDER, stale, 1));
+    let mut disk = old.host(MEMBER).disk.clone();
+    disk.retain(|key, _| *key == DiskKey::Incarnation);
+    let config = old.host(MEMBER).peer.config().clone();
+    add(&mut mesh, Host::new(Node::start(config, old.now, TODAY, &disk).unwrap()));
+    mesh.advance(60);
+    assert!(mesh.host(FOUNDER).peer.cluster().awaits_new_log());
+    add(&mut mesh, migrated(&mut old, ATTACKER, committed.clone(), 1));
+    mesh.advance(60);
+    for Host { peer, .. } in &mesh.hosts {
+        assert_eq!(peer.cluster().groups(), committed.groups());
+    }
+}

@@ -95,13 +95,15 @@ fn small_change_in_a_large_release_arrives_without_delay() {
 /// instead of all turning to the origin.
 #[test]
 fn early_joiners_wait_for_busy_peers_instead_of_the_origin() {
-    let all: Vec<usize> = (1..21).collect();
-    let mut network = nearly_up_to_date(21, &all[..1], 8);
-    assert!(!network.run(0.2, |it| it.finished(&all[..1])));
-    all[1..].iter().for_each(|&node| network.want_with(node, missing_the_middle(), false));
-    assert!(network.run(2.0, |it| it.finished(&all)));
-    let (sent, lacked) = (network.nodes[0].sent, 40 * 65_536);
-    assert!(sent < lacked * 5 / 4, "{sent} of {lacked} that each lacked");
+    for seed in 5..9 {
+        let all: Vec<usize> = (1..21).collect();
+        let mut network = nearly_up_to_date(21, &all[..1], seed);
+        assert!(!network.run(0.2, |it| it.finished(&all[..1])));
+        all[1..].iter().for_each(|&node| network.want_with(node, missing_the_middle(), false));
+        assert!(network.run(2.0, |it| it.finished(&all)));
+        let (sent, lacked) = (network.nodes[0].sent, 40 * 65_536);
+        assert!(sent < lacked * 5 / 4, "{sent} of {lacked} that each lacked");
+    }
 }
 
 /// Nodes join one after the other, once they know what they can reuse from the last release. The
