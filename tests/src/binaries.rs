@@ -51,9 +51,7 @@ pub fn build(arguments: &[&str], name: &str) -> PathBuf {
 /// Returns the Cargo profile of the running executable, and that profile's output directory.
 pub(crate) fn profile() -> (String, PathBuf) {
     let executable = std::env::current_exe().unwrap();
-    let parent = executable.parent().unwrap();
-    // Test executables are one directory deeper than binaries.
-    let programs = if parent.ends_with("deps") { parent.parent().unwrap() } else { parent };
+    let programs = executable.ancestors().find(|it| it.join("examples").is_dir()).unwrap();
     let profile = match programs.file_name().unwrap().to_str().unwrap() {
         "debug" => "dev",
         other => other,

@@ -51,14 +51,14 @@ pub async fn migrate(
     }
     let store = Store::open(dir)?;
     let no_state = |cause: &dyn Display| {
-        MeshRestoreError::Refused(format!(
+        unreadable(&path)(format!(
             "{cause}. Migrate the other servers. If this one is the founder, then run on another: baton recover --off NAME. \
              Otherwise its daemon fetches the state from them. With data of 0.1, it must join again"
         ))
     };
     let disk = state_db::read_copy(&path).map_err(|error| no_state(&error))?;
     let stored = disk.get(&DiskKey::ClusterState);
-    let stored = stored.ok_or_else(|| no_state(&format!("{} has no state", path.display())))?;
+    let stored = stored.ok_or_else(|| no_state(&"it is empty"))?;
     let Some(mut migration) =
         Migration::new(&disk, is_format_1, skips_tail).map_err(unreadable(&path))?
     else {

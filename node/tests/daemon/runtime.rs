@@ -146,9 +146,8 @@ impl Drop for ServiceFixture {
 
 fn shim_binary() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let program = test.parent().unwrap().parent().unwrap().join("examples/shim");
-    assert!(program.exists(), "build it: cargo build -p baton-node --example shim");
-    program
+    let mut programs = test.ancestors().map(|it| it.join("examples/shim"));
+    programs.find(|it| it.exists()).expect("build it: cargo build -p baton-node --example shim")
 }
 
 fn kill(process: &ProcessIdentity) {

@@ -4,7 +4,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use serde_path_to_error::Segment;
 
-/// Deserializes `value`, and gives each missing field the empty value of its type.
+/// Deserializes `value`, and gives each missing field the empty value of its type, or the first
+/// variant.
 ///
 /// # Panics
 /// If a field has another type, or is missing and has no empty value.
@@ -20,7 +21,11 @@ pub fn from_value<T: DeserializeOwned>(mut value: Value) -> T {
             Segment::Seq { index } => format!("/{index}"),
             other => format!("/{other}"),
         }));
-        if let Some(field) = error.inner().to_string().strip_prefix("missing field `") {
+        let message = error.inner().to_string();
+        if let Some(variants) = message.strip_prefix("unknown variant ``") {
+            candidates.extend(variants.split('`').nth(1).map(Value::from));
+        }
+        if let Some(field) = message.strip_prefix("missing field `") {
             let field = field.trim_end_matches('`');
             (guess, candidates) =
                 (format!("{at}/{field}"), vec![json!({}), json!([]), json!(""), json!(0)]);

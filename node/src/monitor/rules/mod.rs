@@ -242,8 +242,8 @@ mod tests {
             },
             |observations| {
                 observations.health.nodes[2]
-                    .undelivered
-                    .push("notifications to chat fail".to_owned())
+                    .notification_errors
+                    .insert("chat".to_owned(), "status 500".to_owned());
             },
             |observations| observations.health.nodes[0].lacks_room = true,
             |observations| {
