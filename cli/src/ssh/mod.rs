@@ -174,12 +174,7 @@ impl SshSession {
         // Parse from bytes, as `baton-api` does. `from_str` would compile a second copy of each
         // deserializer.
         let parsed = serde_json::from_slice(result.stdout.as_bytes());
-        parsed.map_err(|error| {
-            CommandError::error(format!(
-                "{}: the answer of its baton cannot be read: {error}",
-                self.host
-            ))
-        })
+        parsed.map_err(|error| CommandError::unreadable_answer(format!("{}: {error}", self.host)))
     }
 
     /// Starts a shell script as root, with standard output and standard error piped for

@@ -23,6 +23,7 @@ pub fn two_servers() -> Overview {
         "followers": [{"group": "web", "source": "main of shop", "waits": "commit 1 waits until api runs it"}],
         "groups": [{
             "name": "web", "version": "v1", "counted": 2, "serving": 1, "members": 2, "max_unavailable": "1", "limit": 1,
+            "policy": {"error_guard": true, "jobs": true, "absent_after_ms": 600_000},
             "permits": 0, "watchers": ["web1"], "unavailable": {"web2": "refused\u{1b}[2J"}, "states": {"web2": "down"},
         }],
     });

@@ -84,6 +84,14 @@ impl CommandError {
         Self { message: message.to_string(), exit: Exit::Refused }
     }
 
+    /// Creates an error for an answer of a server that cannot be decoded.
+    pub fn unreadable_answer(cause: impl std::fmt::Display) -> Self {
+        Self::error(format!(
+            "the server's answer cannot be read ({cause}). If it runs baton 0.6 or older, install this version's package on \
+             each server, and run: baton migrate"
+        ))
+    }
+
     pub fn error(message: impl ToString) -> Self {
         Self { message: message.to_string(), exit: Exit::Error }
     }

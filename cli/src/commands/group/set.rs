@@ -230,7 +230,7 @@ mod tests {
         let group = serde_json::json!({
             "name": "web", "service": "shop", "version": "v1", "counted": 2, "serving": 1, "members": 2,
             "max_unavailable": "1", "limit": 1, "obstacle": null, "permits": 0, "rollout": null,
-            "watchers": [],
+            "watchers": [], "policy": {"error_guard": true, "jobs": true, "absent_after_ms": 600_000},
         });
         let table = groups_table(&[baton_sparse::from_value(group)]);
         insta::assert_snapshot!(table, @"

@@ -202,7 +202,7 @@ impl BufferedResponse {
     /// Decodes the body of a successful response, or the error in any other.
     fn decode<T>(&self, decode: Decode<T>) -> Result<T, CommandError> {
         match self.status.is_success() {
-            true => decode(&self.bytes).map_err(CommandError::error),
+            true => decode(&self.bytes).map_err(CommandError::unreadable_answer),
             false => Err(self.error()),
         }
     }

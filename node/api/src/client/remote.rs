@@ -1,6 +1,5 @@
 //! Connection to a server of the mesh from a machine outside, such as a CI runner.
 
-use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use baton_base::id::NodeId;
@@ -44,6 +43,8 @@ pub type Connector = for<'a> fn(
 ) -> BoxFuture<'a, Result<(NodeId, Box<dyn Stream>), CommandError>>;
 
 /// Server through which a machine outside the mesh deploys.
+#[derive(derive_more::Debug)]
+#[debug("RemoteServer({addresses:?})")]
 pub struct RemoteServer {
     /// Servers to try, in this order.
     addresses: Vec<String>,
@@ -169,12 +170,6 @@ fn with_default_port(server: &str) -> String {
         _ if server.ends_with(']') => format!("{server}:{REMOTE_PORT}"),
         _ if server.starts_with('[') => server.to_owned(),
         _ => format!("[{server}]:{REMOTE_PORT}"),
-    }
-}
-
-impl fmt::Debug for RemoteServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("RemoteServer").field(&self.addresses).finish()
     }
 }
 

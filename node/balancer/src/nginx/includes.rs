@@ -2,26 +2,17 @@
 //! canaries, and the maintenance page.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 
 use super::files::is_managed;
 use super::syntax::{ConfigFiles, Directive};
 
+#[derive(derive_more::Display)]
 pub(super) enum DirectiveEdit<'a> {
-    /// Adds lines after this directive, or at the start of its block.
+    #[display("after {_0}, add:  {_1}")]
     Add(&'a Directive<'a>, String),
+    #[display("replace {_0} by:  {_1}")]
     Replace(&'a Directive<'a>, String),
-}
-
-/// Formats the edit as an instruction for the admin.
-impl fmt::Display for DirectiveEdit<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Add(line, new_text) => write!(f, "after {line}, add:  {new_text}"),
-            Self::Replace(line, new_text) => write!(f, "replace {line} by:  {new_text}"),
-        }
-    }
 }
 
 /// Returns the files that these edits change, with their new texts.

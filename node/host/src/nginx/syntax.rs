@@ -1,7 +1,6 @@
 //! Parser for nginx's configuration. It reports no errors, because nginx has already accepted the
 //! text.
 
-use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +14,8 @@ const QUOTED_CHARS_MAX: usize = 200;
 pub type ConfigFiles = Vec<(PathBuf, String)>;
 
 /// A directive and its block. The directives of an included file are inserted after the `include`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("`{:.*}` ({}:{line})", QUOTED_CHARS_MAX, self.text(), file.display())]
 pub struct Directive<'a> {
     pub file: &'a Path,
     /// Line number on which the directive starts.
@@ -66,13 +66,6 @@ impl<'a> Directive<'a> {
 }
 
 /// Formats the directive with its location, as "`listen 80;` (/etc/nginx/nginx.conf:7)".
-impl fmt::Display for Directive<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{:.QUOTED_CHARS_MAX$}` ({}:{})", self.text(), self.file.display(), self.line)
-    }
-}
-
-/// Parses the whole configuration into one root block.
 pub fn parse(config_files: &ConfigFiles) -> Directive<'_> {
     let (file, text) =
         config_files.first().map_or((Path::new(""), ""), |(file, text)| (file, text));

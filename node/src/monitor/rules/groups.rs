@@ -358,8 +358,8 @@ pub(super) mod tests {
     fn healthy_status_needs_a_site_response_and_no_alarm() {
         let unvisited = MeshStatus { sites: Default::default(), ..status(json!({})) };
         assert_eq!(unvisited.headline(), "All is well, as far as baton can see");
-        let alarms = json!({"many-errors": "22 of 77 requests have failed"});
-        assert_eq!(status(json!({"alarms": alarms})).headline(), "1 problem needs you");
+        let alarms = json!({"many-errors": {"text": "22 of 77 requests have failed"}});
+        assert_eq!(status(json!({"alarm_details": alarms})).headline(), "1 problem needs you");
     }
 
     #[test]

@@ -46,7 +46,9 @@ fn restore(commit: &str) -> Option<Lab> {
 /// new release.
 fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     let web = &lab["web1"];
-    web.wait_for("baton status | grep -q 'any 1 may fail'");
+    web.wait_for(
+        "baton status >status && grep -q 'any 1 may fail' status && ! grep -q 'no leader' status",
+    );
     web.wait_for("baton status -o json | tr -d ' \\n' | grep -q '\"silent\":\\[\\]'");
     for server in lab.servers() {
         server.wait_for("baton audit | grep -q .");
@@ -82,6 +84,8 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
             "unavailable",
             "states",
             "job_problems",
+            // The leader places this worker on the server that serves first.
+            "once",
             "lacking_proxies",
             "proxy_restart",
         ],

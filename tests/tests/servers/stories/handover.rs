@@ -80,7 +80,7 @@ fn php_sqlite_and_a_container_are_closed_without_a_failed_request_or_a_lost_file
     );
     web1.put_file(
         "/root/box/cgi-bin/page",
-        "#!/busybox sh\n/busybox cat >/dev/null; printf 'Content-Length: 3\\r\\n\\r\\nbox'\n",
+        "#!/busybox sh\n/busybox cat >/dev/null; printf 'Connection: close\\r\\nContent-Length: 3\\r\\n\\r\\nbox'\n",
     );
     web1.output("scp box1:/bin/busybox box/ && chmod +x box/cgi-bin/page");
     deploy(&lab, "v1");

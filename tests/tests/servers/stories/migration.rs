@@ -38,9 +38,9 @@ fn deploy(web: &LabServer, version: &str) {
     web.output(&format!("baton deploy ./build -g web --version {version}"));
 }
 
-fn assert_upgrade_is_refused(web: &LabServer, advice: &str) {
+fn assert_upgrade_is_refused(web: &LabServer, code: i32, advice: &str) {
     let version = web.output("baton --version");
-    let refusal = web.shell("baton upgrade new.deb").assert_code(2).stderr;
+    let refusal = web.shell("baton upgrade new.deb").assert_code(code).stderr;
     assert!(refusal.contains(advice), "{refusal}");
     assert_eq!(web.output("baton --version"), version);
 }
@@ -49,7 +49,7 @@ fn assert_upgrade_is_refused(web: &LabServer, advice: &str) {
 fn mesh_of_0_6_0_migrates_one_server_at_a_time_and_fails_no_request() {
     let Some(lab) = start() else { return };
     let (web, client) = (&lab["web1"], LoadClient::browse((lab["lb1"].address, 80).into(), 50));
-    assert_upgrade_is_refused(web, "baton migrate");
+    assert_upgrade_is_refused(web, 1, "baton migrate");
     let service = web.output("pgrep -f '^[^ ]*node shop.js'");
     migrate(web);
     // The old majority goes on, and what it commits is not lost.
@@ -70,7 +70,7 @@ fn mesh_of_0_7_0_raises_its_level_and_then_upgrades_and_goes_back() {
     let (web, client) = (&lab["web1"], LoadClient::browse((lab["lb1"].address, 80).into(), 50));
     web.copy_file(&released::package(), "/root/old.deb");
     web.output("baton upgrade old.deb");
-    assert_upgrade_is_refused(web, "baton level raise");
+    assert_upgrade_is_refused(web, 2, "baton level raise");
     let unit = "/etc/systemd/system/baton-follow@web.service";
     web.put_file(unit, "[Service]\nExecStart=:/usr/bin/baton follow a --token-file=/t\n");
     web.wait_for("baton level raise");

@@ -114,6 +114,8 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     });
     lab.allow_ssh("web1");
     web.output("baton init acme --with web2 --with web3 --with web4 --witness lb1 && baton group set web --min-healthy 1s");
+    // This test polls the agent check, as a balancer does.
+    web.output("baton group set web --intended open-port:any");
     put_shop(web, "/root/build", "v1");
     web.put_file("/root/build/baton.toml", super::RELEASE);
     web.output("baton deploy ./build -g web --version v1");
