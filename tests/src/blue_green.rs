@@ -46,10 +46,10 @@ impl TestMesh {
         let deploy = format!("deploy {} -g web --version {version}", self.release(version, "calm"));
         let served = versions_during(frontend, |_| true, || drop(self.run_line(&deploy, 4)));
         assert_eq!(served, ["v1".to_owned()].into(), "before the switch");
-        [("promote -g web", version), ("rollback -g web --to v1", "v1")].map(
-            |(subcommand, expected)| {
+        [("rollout promote -g web", version), ("rollback -g web --to v1 --no-wait", "v1")].map(
+            |(command, expected)| {
                 let begun = Instant::now();
-                self.run_line(&format!("rollout {subcommand}"), 0);
+                self.run_line(command, 0);
                 self.run_line("rollout show -g web --wait", 0);
                 let took = begun.elapsed();
                 (0..4 * self.nodes.len())

@@ -34,15 +34,15 @@ fn freeze_window_blocks_new_releases_and_stages_but_not_rollbacks() {
     }
     set(&["--gates", "none", "--freeze", ALWAYS, "--time-zone", "Europe/Berlin"]).assert_code(0);
     rollout(&["resume"]).assert_code(0);
-    let paused = rollout(&["status", "--wait"]).assert_code(4).stdout;
+    let paused = rollout(&["show", "--wait"]).assert_code(4).stdout;
     assert!(paused.contains("(Europe/Berlin) has begun"), "{paused}");
     rollout(&["promote"]).assert_code(0);
-    rollout(&["status", "--wait"]).assert_code(0);
+    rollout(&["show", "--wait"]).assert_code(0);
 
     assert!(deploy("v3", &[]).assert_code(8).stderr.contains("--ignore-freeze"));
     mesh.cli(1, &["plan", "v3", "-g", "web"]).assert_code(8);
     mesh.assert_version("v2");
-    rollout(&["rollback"]).assert_code(0);
+    mesh.cli(0, &["rollback", "-g", "web", "--no-wait"]).assert_code(0);
     mesh.assert_version("v1");
     deploy("v3", &["--ignore-freeze"]).assert_code(0);
     assert!(mesh.cli(0, &["audit"]).assert_code(0).stdout.contains("ignore freeze windows"));

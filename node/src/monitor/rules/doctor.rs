@@ -138,6 +138,7 @@ pub async fn diagnose(
             .map(|warning| RenderedProblem::new(&warning, reader).to_text()),
     );
     report.advice.extend(servers::unclear_variables(&observations));
+    report.advice.extend(servers::open_web_pages(&observations));
     Ok(report)
 }
 

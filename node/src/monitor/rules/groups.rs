@@ -358,7 +358,7 @@ pub(super) mod tests {
     fn healthy_status_needs_a_site_response_and_no_alarm() {
         let unvisited = MeshStatus { sites: Default::default(), ..status(json!({})) };
         assert_eq!(unvisited.headline(), "All is well, as far as baton can see");
-        let alarms = json!({"many-errors": {"text": "22 of 77 requests have failed"}});
+        let alarms = json!({"many-errors": {"text": "22 of 77 requests have failed", "fixes": []}});
         assert_eq!(status(json!({"alarm_details": alarms})).headline(), "1 problem needs you");
     }
 

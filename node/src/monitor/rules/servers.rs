@@ -126,6 +126,15 @@ pub fn unclear_variables(observations: &Observations) -> Vec<String> {
     Problem::merge_servers(problems).iter().map(baton_api::problem::describe).collect()
 }
 
+/// Recommends a sign-in for servers whose web page has none.
+pub fn open_web_pages(observations: &Observations) -> Option<String> {
+    let servers = observations.health.nodes.iter().filter(|it| it.has_open_page);
+    let names = Vec::from_iter(servers.map(|it| it.node.as_str())).join(", ");
+    (!names.is_empty()).then(|| {
+        format!("every user and service can read the web page on {names}. To ask for a sign-in, remove web_sign_in from node.toml there")
+    })
+}
+
 fn variables_problems(
     observations: &Observations,
 ) -> impl Iterator<Item = (&String, &GroupName, &VariablesProblem)> {

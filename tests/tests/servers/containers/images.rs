@@ -89,10 +89,8 @@ fn switch_to_green_and_back(engine: &str) {
     let client = LoadClient::browse((lab["lb1"].address, 80).into(), 10);
     web.shell("baton deploy --image shop:v2 -g web").assert_code(4);
     assert_eq!(web.output("curl -sf -m 30 lb1 lb1 localhost:8001"), "v1v1v2");
-    for (subcommand, versions) in [("promote", "v2v2"), ("rollback", "v1v1")] {
-        web.output(&format!(
-            "baton rollout {subcommand} -g web && baton rollout show -g web --wait"
-        ));
+    for (subcommand, versions) in [("rollout promote", "v2v2"), ("rollback", "v1v1")] {
+        web.output(&format!("baton {subcommand} -g web && baton rollout show -g web --wait"));
         assert_eq!(web.output("curl -sf -m 30 lb1 lb1"), versions);
     }
     let served = client.finish();
