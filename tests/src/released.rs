@@ -115,11 +115,10 @@ pub fn assert_superset(old: &Value, new: &Value, except: &[&str]) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             for (name, value) in old.iter().filter(|(name, _)| !except.contains(&name.as_str())) {
-                assert_superset(
-                    value,
-                    new.get(name).unwrap_or_else(|| panic!("{name} is gone: {new:?}")),
-                    except,
-                );
+                let found = new.get(name).unwrap_or_else(|| panic!("{name} is gone: {new:?}"));
+                let is_nested = value.is_object() || value.is_array();
+                assert!(is_nested || value == found, "{name} was {value}: {new:?}");
+                assert_superset(value, found, except);
             }
         }
         (Value::Array(old), Value::Array(new)) => {

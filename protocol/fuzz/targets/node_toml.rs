@@ -11,8 +11,13 @@ mod config;
 mod shell;
 #[path = "../../../node/host/src/site.rs"]
 mod site;
-#[path = "../../../node/host/src/user.rs"]
-mod user;
+
+/// No user exists, so that no input depends on the machine.
+mod user {
+    pub fn id(_: &str) -> Result<u32, ()> {
+        Err(())
+    }
+}
 
 // The included files import from `baton_api`. This crate stands in for it, because they need only
 // two of its files.

@@ -42,7 +42,7 @@ fn freeze_window_blocks_new_releases_and_stages_but_not_rollbacks() {
     assert!(deploy("v3", &[]).assert_code(8).stderr.contains("--ignore-freeze"));
     mesh.cli(1, &["plan", "v3", "-g", "web"]).assert_code(8);
     mesh.assert_version("v2");
-    mesh.cli(0, &["rollback", "-g", "web", "--no-wait"]).assert_code(0);
+    mesh.cli(0, &["rollback", "-g", "web"]).assert_code(0);
     mesh.assert_version("v1");
     deploy("v3", &["--ignore-freeze"]).assert_code(0);
     assert!(mesh.cli(0, &["audit"]).assert_code(0).stdout.contains("ignore freeze windows"));

@@ -98,6 +98,8 @@ fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
     let load =
         |server: &LabServer| LoadClient::browse_at((server.address, 80).into(), site.page, 2);
     let clients: Vec<_> = web_servers(&lab).iter().map(load).collect();
+    // `baton new` has made `closed` of a plugin's `.htaccess`, and the web server is not baton's.
+    lab["web1"].wait_for("baton group set web --intended public-files:own-site");
     let output = site.deploy_first_version(&lab);
     assert!(
         output.contains("each server has its own wp-config.php, wp-content/uploads"),

@@ -84,6 +84,8 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
             "unavailable",
             "states",
             "job_problems",
+            // Below level 4, a permit counted in each group of its server. The list is compared above.
+            "permits",
             // The leader places this worker on the server that serves first.
             "once",
             "lacking_proxies",
