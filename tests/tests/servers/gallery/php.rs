@@ -101,10 +101,7 @@ fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
     // `baton new` has made `closed` of a plugin's `.htaccess`, and the web server is not baton's.
     lab["web1"].wait_for("baton group set web --intended public-files:own-site");
     let output = site.deploy_first_version(&lab);
-    assert!(
-        output.contains("each server has its own wp-config.php, wp-content/uploads"),
-        "{output}"
-    );
+    assert!(output.contains("left out: wp-config.php"), "{output}");
     for served in clients.into_iter().map(|it| it.finish_after(20)) {
         assert_eq!(served.failed, 0, "{served:?}");
     }
