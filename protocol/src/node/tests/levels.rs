@@ -131,7 +131,7 @@ fn replica_stops_at_an_unreadable_entry() {
 }
 
 #[test]
-fn replica_applies_no_log_whose_rules_it_lacks() {
+fn replica_applies_no_log_whose_rules_are_missing() {
     let config = config_for(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
     let config = NodeConfig { level: Level(6), ..config };
     let mesh = Mesh::new([
