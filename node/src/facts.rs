@@ -10,6 +10,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
 use baton_host::store::Store;
 use baton_protocol::node::Node;
+use baton_release::header::SourceKind;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 use baton_rollout::cluster::settings::definition::GroupDefinition;
 use baton_service::preflight::{PreflightFacts, PreflightRequirements};
@@ -50,7 +51,7 @@ pub(crate) struct ReleaseFacts {
     /// `None` if this node lacks the release's files.
     pub(crate) traits: Option<ReleaseTraits>,
     pub(crate) requirements: PreflightRequirements,
-    pub(crate) is_plain: bool,
+    pub(crate) source_kind: SourceKind,
     /// Whether all its files together have no byte.
     pub(crate) is_empty: bool,
     /// Empty files of a plain release, each with its size in the release in service.
@@ -111,7 +112,7 @@ impl ReleaseFacts {
                 false => ChangeKind::Deployment,
             },
             version: header.version.to_string(),
-            is_plain: header.is_plain,
+            source_kind: header.source_kind,
             is_empty: header.size_bytes == 0,
             // This node compares the values, because the leader's responses would let any server
             // guess those of other groups.
@@ -133,7 +134,7 @@ impl ReleaseFacts {
         if let Some((spec, tree)) = manifest.service().zip(store.tree(id).ok()).filter(|_| is_new) {
             self.requirements = PreflightRequirements::for_release(spec, &tree);
         }
-        if self.is_plain && is_new {
+        if self.source_kind.is_plain() && is_new {
             let size = |entry: &ManifestEntry| match entry.kind {
                 EntryKind::File { size, .. } => Some(size),
                 _ => None,

@@ -156,8 +156,7 @@ impl Command {
                 | config::ConfigSubcommand::Set { .. }
                 | config::ConfigSubcommand::Unset { .. },
             )
-            | Self::Follow(_)
-            | Self::Release(release::ReleaseSubcommand::Scrub(_)) => NamedServer(RelayInput::Empty),
+            | Self::Follow(_) => NamedServer(RelayInput::Empty),
 
             Self::Env(env::EnvSubcommand::Set { .. }) | Self::Recover(_) => {
                 AnyServer(RelayInput::Secret)
@@ -188,7 +187,11 @@ impl Command {
                         | server::ServerSubcommand::Quarantine { .. },
                     ),
             })
-            | Self::Release(release::ReleaseSubcommand::List)
+            | Self::Release(
+                release::ReleaseSubcommand::List
+                | release::ReleaseSubcommand::Remove(_)
+                | release::ReleaseSubcommand::Scrub(_),
+            )
             | Self::Rollback(_)
             | Self::Status { .. }
             | Self::Restart(_)

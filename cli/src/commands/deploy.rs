@@ -13,6 +13,7 @@ use baton_rollout::cluster::command::RolloutDirection;
 use baton_service::adopted::changes;
 use baton_source::asset::AssetOptions;
 use baton_source::definition::{current_project_has_build, service_of};
+use baton_source::download::FileUrl;
 use baton_source::git::Repository;
 use baton_source::image::ImageOptions;
 
@@ -44,6 +45,8 @@ use crate::views::rollout::follow;
 ///
 ///   baton deploy model.safetensors -g models --version v2
 ///
+///   baton deploy https://models.example.org/model.safetensors -g models --sha256 HEX
+///
 ///   baton deploy --image shop:v42 -g web
 ///
 ///   baton deploy github:acme/shop@v42 -g web
@@ -57,7 +60,7 @@ use crate::views::rollout::follow;
 /// A project can name a command or a Dockerfile that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory, file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the current directory].
+    /// Directory, file, URL of a file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the current directory].
     what: Option<String>,
     #[command(flatten)]
     group: GroupOption,
@@ -103,9 +106,9 @@ impl Arguments {
     }
 
     fn input(&self) -> Result<Input, CommandError> {
-        // The laptop has already inspected its files, so a relayed command gets either an upload or
+        // The laptop has already inspected its files, so a relayed command gets an upload, a URL or
         // the name of a release.
-        if relay::is_relayed() {
+        if relay::is_relayed() && FileUrl::parse(self.source()).is_none() {
             return Ok(relay::upload_id()
                 .map_or_else(|| Input::Release(self.source().to_owned()), Input::Upload));
         }
@@ -114,7 +117,8 @@ impl Arguments {
         let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
         let needs_build =
             (is_project && current_project_has_build()?) || self.build || self.clean_build;
-        let mut input = Input::parse(self.source(), asset, image, needs_build)?;
+        let mut input =
+            Input::parse(&relay::whole_source(self.source())?, asset, image, needs_build)?;
         if let Input::Files(files) = &mut input {
             files.is_named = !is_project;
         }
@@ -158,7 +162,10 @@ impl Arguments {
             .resolve_for(&context.client, self.service_for(input).as_ref())
             .await?;
         Ok(DeployOptions {
-            input_name: Repository::without_credentials(self.source()),
+            input_name: match FileUrl::parse(self.source()) {
+                Some(url) => url?.to_string(),
+                None => Repository::without_credentials(self.source()),
+            },
             group,
             service: self.service.clone(),
             version: self.version.clone(),

@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
@@ -13,6 +13,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::shell::{self, CONTEXT_VARIABLE};
 use baton_base::id::{ChunkHash, ServiceName};
 use baton_source::definition::service_of;
+use baton_source::download::FileUrl;
 use baton_source::git::Repository;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
@@ -26,6 +27,9 @@ const RELAYED_VARIABLE: &str = "BATON_RELAYED";
 
 /// Holds the service of the laptop's project, by which the server finds the group.
 const SERVICE_VARIABLE: &str = "BATON_RELAYED_SERVICE";
+
+/// Linux allows no longer argument.
+const URL_BYTES_MAX: u64 = 128 * 1024;
 
 /// Command to run on a server.
 pub struct RelayedCommand {
@@ -84,6 +88,17 @@ impl RelayedCommand {
     pub fn for_upload(upload: ChunkHash) -> Result<Self, CommandError> {
         let args = command_line_args()?.into_iter().map(|it| Repository::without_credentials(&it));
         Ok(Self { upload: Some(upload), ..Self::new(args) })
+    }
+
+    /// Returns the user's command for a file that the server downloads. The whole URL travels as its input,
+    /// because `sudo` writes the arguments to the server's log.
+    pub fn for_download(url: &FileUrl) -> Result<Self, CommandError> {
+        let hide = |arg: String| match FileUrl::parse(&arg) {
+            Some(Ok(url)) => url.to_string(),
+            _ => arg,
+        };
+        let command = Self::new(command_line_args()?.into_iter().map(hide));
+        Ok(command.with_input(RelayInput::Text(url.expose().to_owned())))
     }
 
     /// Replaces the value of `option`. Does nothing if the command lacks the option, or if `value`
@@ -205,6 +220,14 @@ fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
 /// Returns the id of the upload that holds this command's files, if a laptop has sent any.
 pub fn upload_id() -> Option<ChunkHash> {
     std::env::var(RELAYED_VARIABLE).ok()?.parse().ok()
+}
+
+/// Returns the source that a command names, or the whole URL that [`RelayedCommand::for_download`] has sent.
+pub fn whole_source(argument: &str) -> Result<String, CommandError> {
+    match is_relayed() && FileUrl::parse(argument).is_some() {
+        true => io::read_to_string(io::stdin().take(URL_BYTES_MAX)).map_err(CommandError::error),
+        false => Ok(argument.to_owned()),
+    }
 }
 
 /// Returns whether a laptop has relayed this command.

@@ -14,8 +14,8 @@ pub struct AssetArguments {
     /// * stands for any characters: 'shop-*.tar.gz'.
     #[arg(long, value_name = "NAME")]
     asset: Option<String>,
-    /// SHA-256 of the asset, instead of the one that GitHub states.
-    #[arg(long, value_name = "HEX", requires = "asset")]
+    /// SHA-256 of the file from a URL, or of the asset instead of the one that GitHub states.
+    #[arg(long, value_name = "HEX")]
     sha256: Option<Checksum>,
     /// File with a GitHub token, for an asset of a private repository. The token needs the right "Contents: read".
     #[arg(long = "github-token-file", value_name = "FILE", requires = "asset")]

@@ -47,7 +47,11 @@ pub async fn run(
         }
         return Ok(exit);
     };
-    let source = files.for_upload(&globals.client_context(), version).await?;
+    if let Some(url) = files.url() {
+        return RelayedCommand::for_download(url)?.run(&laptop.connect()?).await;
+    }
+    let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
+    let source = files.for_upload(&globals.client_context(), version, takes_plain).await?;
     let (mut server, will_build) = (laptop.connect()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
     // Errors are ignored here. The relayed command reports a problem with the daemon or the group
@@ -133,6 +137,22 @@ fn can_sign_releases(server: &SshSession) -> bool {
 }
 
 impl Laptop {
+    /// Returns whether a group has a plain release, or none yet. The server makes the whole check.
+    pub async fn may_take_plain_release(
+        &self,
+        group: &GroupOption,
+        service: Option<&ServiceName>,
+    ) -> bool {
+        let status = self
+            .connect()
+            .and_then(|server| server.run_json::<MeshStatus>("status", ssh::Input::Empty));
+        status.is_ok_and(|status| {
+            let name = group.clone().select_for(&status.groups, service).ok();
+            name.and_then(|name| status.group(&name))
+                .is_some_and(|view| view.is_plain || view.version.is_none())
+        })
+    }
+
     /// Returns the servers besides `server` that can make a release. It connects to each only when
     /// the iterator reaches it.
     pub fn other_publishers<'a>(

@@ -35,7 +35,7 @@ impl World {
             }
             ServiceAction::CheckRoom { release } => {
                 let result =
-                    if self.rng.chance(1, 10) { Err("no room".to_owned()) } else { Ok(()) };
+                    if self.rng.chance(1, 10) { Err("no room".to_owned().into()) } else { Ok(()) };
                 self.hosts[host].fitting_releases.extend(result.is_ok().then_some(release));
                 self.report_site_event(host, ServiceEvent::RoomChecked(release, result));
             }

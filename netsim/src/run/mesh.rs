@@ -21,6 +21,7 @@ use baton_mesh::trust::token::{
 use baton_protocol::node::NodeConfig;
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
 use baton_rollout::agent::releases::ManifestContents;
 use baton_rollout::cluster::group::Ports;
@@ -293,7 +294,7 @@ impl MeshFixture {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,
@@ -341,7 +342,7 @@ impl MeshFixture {
             ready_path: None,
             is_grpc: false,
             has_once_worker: self.has_once,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

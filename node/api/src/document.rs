@@ -65,6 +65,8 @@ impl SettingsView {
             kind: document.kind,
             directory: document.directory.clone(),
             activate: document.activate.clone(),
+            check: document.check.clone(),
+            owner: document.owner.clone(),
             domains: document.served_domains(),
             behind: document.external_balancer(),
             site: Some(document.site.clone()),

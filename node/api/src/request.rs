@@ -8,6 +8,7 @@ use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::build::BuildRecord;
+use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
 use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
@@ -102,11 +103,33 @@ pub struct SeedRequest {
     /// Build job whose key signs the release, instead of the key of this server.
     pub job: Option<u64>,
     /// Whether the directory has no `baton.toml`, and is released as plain files. It needs `service`.
-    #[serde(default)]
-    pub is_plain: bool,
+    #[serde(default, rename = "is_plain")]
+    #[cfg_attr(feature = "schemas", schemars(with = "bool"))]
+    pub source_kind: SourceKind,
 }
 
-/// Request to let a group without a service fetch a release.
+/// Request for one step of a scrub on several servers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ScrubRequest {
+    /// Group whose servers scrub. Without one, this server and those of all groups that it may manage do.
+    pub group: Option<GroupName>,
+    /// Step to start, or none to ask for the state.
+    pub step: Option<ScrubStep>,
+}
+
+/// Step of a scrub.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ScrubStep {
+    /// Verify the stored releases, and fetch damaged files from other servers.
+    Releases,
+    /// Verify what the groups' directories show, and repair it from those releases.
+    Directories,
+}
+
+/// Request to let a group fetch a release.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PrefetchRequest {

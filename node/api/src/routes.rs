@@ -30,8 +30,8 @@ use super::request::{
     Accepted, ActionRequest, AdminRequest, CredentialRequest, DeployRequest, EventsQuery,
     FetchRequest, GroupRequest, LimitsRequest, LogTailQuery, MaintenanceRequest, OverrideRequest,
     PlanRequest, PrefetchRequest, QuarantineRequest, RestartRequest, RightsRequest,
-    RolloutCommandRequest, RolloutQuery, SeedRequest, SuspensionRequest, TakeoverRequest,
-    TaskRequest, TokenRequest, WorkReport,
+    RolloutCommandRequest, RolloutQuery, ScrubRequest, SeedRequest, SuspensionRequest,
+    TakeoverRequest, TaskRequest, TokenRequest, WorkReport,
 };
 use super::requirements::{MissingRequirements, RequirementsRequest};
 use super::settings::{
@@ -43,7 +43,7 @@ use super::view::{
     AuditView, BalancerView, CredentialView, Deployers, FetchProgress, GateView, GroupView,
     JobView, MaintenanceView, MeshStatus, NodeView, Overview, PastRolloutView, PermitView,
     ReleaseTransferView, ReleaseView, RolloutPlan, RolloutView, SeedProgress, SeedResult,
-    ServerData, ServerFetch, ServerRoles, SiteView, TokenView,
+    ServerData, ServerFetch, ServerRoles, ServerScrub, SiteView, TokenView,
 };
 use crate::exit::CommandError;
 
@@ -143,6 +143,8 @@ routes! {
     POST "/v1/transfers" fetch() with FetchRequest -> FetchProgress;
     "Begin to check and repair the releases here"
     POST "/v1/scrub" scrub() -> Vec<ReleaseTransferView>;
+    "Verify and repair the files of several servers"
+    POST "/v1/scrub/servers" scrub_servers() with ScrubRequest -> Vec<ServerScrub>;
     "Show the audit log"
     GET "/v1/audit" audit() -> Vec<AuditView>;
     "Show the mesh as an archive has it"
@@ -171,8 +173,10 @@ routes! {
     POST "/v1/seed" seed() with SeedRequest -> SeedResult;
     "Show the releases in the making"
     GET "/v1/seeds" seeds() -> Vec<SeedProgress>;
-    "Let a group fetch a release before its first rollout"
+    "Let a group fetch a release ahead of its rollout"
     POST "/v1/groups/{group}/prefetch" prefetch(group) with PrefetchRequest -> Accepted;
+    "Delete a release that is out of service"
+    DELETE "/v1/groups/{group}/releases/{version}" remove_release(group, version) with AdminRequest -> Accepted;
     "Join, stay in or leave the queue of deployments; the response is the number of those ahead, or null without a leader that has a queue"
     POST "/v1/groups/{group}/queue" queue(group) with QueueTicket -> Option<usize>;
     "Change a policy"

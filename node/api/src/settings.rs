@@ -125,6 +125,10 @@ pub struct SettingsView {
     pub directory: Option<String>,
     /// Shell command that each server runs after each switch of that directory.
     pub activate: Option<String>,
+    /// URL or shell command that tells whether the program works with those files.
+    pub check: Option<String>,
+    /// The only user who may read those files.
+    pub owner: Option<String>,
     /// Paths that outlast a release.
     pub persist: BTreeSet<String>,
     /// Kind for which commands prepare the servers.
@@ -308,6 +312,8 @@ impl SettingsView {
             site: Some(definition.site),
             directory: definition.activation.directory,
             activate: definition.activation.command,
+            check: definition.activation.check,
+            owner: definition.activation.owner,
             leaving: names(&settings.edits.leaving),
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,

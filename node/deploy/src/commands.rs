@@ -126,6 +126,7 @@ mod tests {
     use baton_mesh::trust::credential::{Rights, Signer};
     use baton_mesh::trust::key::SecretKey;
     use baton_release::header::SignHeader as _;
+    use baton_release::header::SourceKind;
     use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
     use baton_spec::service::MINIMAL_FILE;
 
@@ -145,7 +146,7 @@ mod tests {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
-            is_plain: false,
+            source_kind: SourceKind::Project,
             known_releases: Vec::new(),
         };
         let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();

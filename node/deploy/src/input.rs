@@ -7,6 +7,7 @@ use baton_api::exit::CommandError;
 use baton_base::id::{ChunkHash, GroupName, Version};
 use baton_source::ReleaseSource;
 use baton_source::asset::AssetOptions;
+use baton_source::download::FileUrl;
 use baton_source::git::Repository;
 use baton_source::image::ImageOptions;
 
@@ -38,6 +39,8 @@ pub enum SourceLocation {
     Path(String),
     /// Commit, branch or tag.
     Repository(Repository),
+    /// File that this server downloads.
+    Url(FileUrl),
 }
 
 impl Input {
@@ -50,6 +53,7 @@ impl Input {
         runs_build: bool,
     ) -> Result<Self, CommandError> {
         if asset.asset.is_none()
+            && asset.sha256.is_none()
             && image.image.is_none()
             && !argument.contains('/')
             && !Path::new(argument).exists()
@@ -78,31 +82,59 @@ impl FileInput {
         image: ImageOptions,
         runs_build: bool,
     ) -> Result<Self, CommandError> {
-        let location = match Repository::parse(argument) {
-            Some(repository) => SourceLocation::Repository(asset.authorize(repository)?),
-            None => asset
+        let location = match (Repository::parse(argument), FileUrl::parse(argument).transpose()?) {
+            (Some(repository), _) => SourceLocation::Repository(asset.authorize(repository)?),
+            (_, Some(url)) if runs_build || image.image.is_some() => {
+                return Err(CommandError::refused(format!(
+                    "{url} is a plain file, without a build or an image"
+                )));
+            }
+            (_, Some(url)) => {
+                asset.ensure_no_asset(&url.to_string()).map(|()| SourceLocation::Url(url))?
+            }
+            (None, None) => asset
                 .ensure_no_asset(argument)
                 .map(|()| SourceLocation::Path(argument.to_owned()))?,
         };
+        if asset.sha256.is_some()
+            && asset.asset.is_none()
+            && !matches!(location, SourceLocation::Url(_))
+        {
+            return Err(CommandError::refused("--sha256 needs a URL, or --asset"));
+        }
         Ok(Self { location, asset, image, runs_build, is_named: true })
     }
 
     /// Finds or fetches the files. On a server, an image without a `baton.toml` gets that of the
-    /// release that `group` runs.
+    /// release that `group` runs. `takes_plain_release` is awaited only if the files have links that a plain
+    /// release would follow.
     pub async fn fetch(
         &self,
         context: &ClientContext,
         group: Option<&GroupName>,
+        takes_plain_release: impl Future<Output = bool>,
     ) -> Result<ReleaseSource, CommandError> {
         let source = match &self.location {
             SourceLocation::Path(path) => ReleaseSource::from_local_path(path)?,
             SourceLocation::Repository(repository) => {
                 ReleaseSource::fetch(context, repository, &self.asset)?
             }
+            SourceLocation::Url(url) => return url.download(context, self.asset.sha256).await,
         };
         let group = group.filter(|_| context.client.remote().is_none());
         let source = source.with_image(context, &self.image, group).await?;
-        if self.runs_build { Ok(source) } else { source.find_ignored(self.is_named) }
+        if self.runs_build {
+            Ok(source)
+        } else {
+            source
+                .with_linked_files(context, takes_plain_release)
+                .await?
+                .find_ignored(self.is_named)
+        }
+    }
+
+    pub fn url(&self) -> Option<&FileUrl> {
+        if let SourceLocation::Url(url) = &self.location { Some(url) } else { None }
     }
 
     /// Fetches and checks the files for an upload from this machine.
@@ -110,8 +142,9 @@ impl FileInput {
         &self,
         context: &ClientContext,
         version: Option<&Version>,
+        takes_plain_release: impl Future<Output = bool>,
     ) -> Result<ReleaseSource, CommandError> {
-        let source = self.fetch(context, None).await?;
+        let source = self.fetch(context, None, takes_plain_release).await?;
         source.check(context, version)?;
         source.for_upload(context, self.runs_build, &self.asset)
     }

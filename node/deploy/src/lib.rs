@@ -179,7 +179,10 @@ async fn deploy_now(
         Input::Release(name) => {
             return roll_out(context, options, &SelectedRelease::named(name)).await;
         }
-        Input::Files(files) => (fetch_checked(context, files, options).await?, None),
+        Input::Files(files) => {
+            files.url().map_or(Ok(()), |_| plain::check_url(context, &preflight.plan))?;
+            (fetch_checked(context, files, options).await?, None)
+        }
         Input::Upload(upload) => (
             context.run_step("unpacking the upload", || {
                 UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])
@@ -195,8 +198,10 @@ async fn deploy_now(
     let options = &options;
     if preflight.version_in_progress.is_none() || preflight.plan.previous.is_none() {
         // No release changes these problems, so they need not wait for a build.
-        let split_data =
-            preflight.plan.problems_of(ProblemKind::SplitData).filter(|_| !source.is_plain);
+        let split_data = preflight
+            .plan
+            .problems_of(ProblemKind::SplitData)
+            .filter(|_| !source.source_kind.is_plain());
         let migrations = checks::migrations::check(context, &preflight.plan, &source.path);
         problem::stop(split_data.chain(&migrations))?;
     }
@@ -233,11 +238,12 @@ async fn fetch_checked(
     files: &FileInput,
     options: &DeployOptions,
 ) -> Result<ReleaseSource, CommandError> {
-    let version = options.version.as_ref();
+    let (version, takes_plain) =
+        (options.version.as_ref(), plain::is_taken_by(context, &options.group));
     let source = if context.client.remote().is_some() {
-        files.for_upload(context, version).await?
+        files.for_upload(context, version, takes_plain).await?
     } else {
-        let source = files.fetch(context, Some(&options.group)).await?;
+        let source = files.fetch(context, Some(&options.group), takes_plain).await?;
         source.check(context, version)?;
         source.with_build(context, files.runs_build, &files.asset)?
     };
@@ -298,7 +304,7 @@ async fn ensure_service_file(
 ) -> Result<ReleaseSource, CommandError> {
     monorepo::select_member(context, &mut source, &options.group, options.service.as_ref()).await?;
     if source.path.is_dir()
-        && !source.is_plain
+        && !source.source_kind.is_plain()
         && let Some(previous_release) =
             definition::copy_from_current_release(context, &options.group, &source.path).await?
     {

@@ -7,7 +7,7 @@ use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::RolloutPlan;
-use baton_base::id::ServiceName;
+use baton_base::id::{GroupName, ServiceName};
 use baton_host::store::ReleaseFile;
 use baton_source::ReleaseSource;
 
@@ -15,6 +15,13 @@ use baton_source::ReleaseSource;
 pub fn is_candidate(source: &ReleaseSource) -> bool {
     source.is_directory_without_definition()
         || (source.path.is_file() && !ReleaseFile::has_magic(&source.path))
+}
+
+/// Returns whether a group takes a plain release. A later request reports an error.
+pub async fn is_taken_by(context: &ClientContext, group: &GroupName) -> bool {
+    crate::plan::fetch(&context.client, group, None)
+        .await
+        .is_ok_and(|plan| plan.plain_service.is_some())
 }
 
 /// Makes a plain release of a source if the planned group takes one. It then sets `service`, unless
@@ -34,23 +41,45 @@ pub fn select(
             service.get_or_insert_with(|| group_service.clone());
             if source.path.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o004 == 0) {
                 context.console.warn(&format!(
-                    "the file keeps its mode, so only root can read it on the servers. For other users: chmod a+r {}",
+                    "the file keeps its mode, so only root and the group's --owner can read it on the servers. For all users: chmod a+r {}",
                     source.path.file_name().unwrap_or_default().display()
                 ));
             }
             context.run_step("reading the file", || source.into_plain())
         }
+        None if source.source_kind.is_plain() => {
+            Err(refusal("a directory with links to files outside of it", plan))
+        }
         None if source.path.is_dir() => Ok(source),
-        None => Err(CommandError::refused(format!(
-            "{} is neither a directory nor a release file. A single file needs a group with a directory, no --kind, and no earlier release with a \
-             baton.toml, and {} is none. To make one: {}",
-            source.path.file_name().unwrap_or_default().display(),
-            plan.group,
-            suggest(
-                Fix::create_group("NAME")
-                    .option("--servers", "SERVER,…")
-                    .option("--directory", "/srv/NAME")
-            )
-        ))),
+        None => Err(refusal(
+            &format!(
+                "{} is neither a directory nor a release file. A single file",
+                source.path.file_name().unwrap_or_default().display()
+            ),
+            plan,
+        )),
     }
+}
+
+/// Refuses a URL before its download, unless an admin names it for a group that takes a plain release.
+pub fn check_url(context: &ClientContext, plan: &RolloutPlan) -> Result<(), CommandError> {
+    if context.client.remote().is_some() {
+        // The server would request any address, also one inside its own network.
+        return Err(CommandError::refused(
+            "only an admin may let a server download a URL. With --remote, download the file first, and deploy that",
+        ));
+    }
+    let subject = "for a repository, write git+URL. A file from a URL";
+    plan.plain_service.as_ref().map(drop).ok_or_else(|| refusal(subject, plan))
+}
+
+fn refusal(subject: &str, plan: &RolloutPlan) -> CommandError {
+    let create = Fix::create_group("NAME")
+        .option("--servers", "SERVER,…")
+        .option("--directory", "/srv/NAME");
+    CommandError::refused(format!(
+        "{subject} needs a group with a directory, no --kind, and no earlier release with a baton.toml, and {} is none. To make one: {}",
+        plan.group,
+        suggest(create)
+    ))
 }

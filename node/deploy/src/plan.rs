@@ -1,6 +1,7 @@
 //! Previews a deployment, prints its rollout plan, and rejects it if the plan has a blocker.
 
 use baton_base::id::{GateName, GroupName, Version};
+use baton_release::header::SourceKind;
 
 use super::input::Input;
 use super::{DeployOptions, checks, plain, remote};
@@ -43,8 +44,16 @@ pub async fn preview(
         Input::Upload(upload) => {
             Some(UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])?)
         }
+        Input::Files(files) if files.url().is_some() => {
+            plain::check_url(context, &fetch(&context.client, group, None).await?)?;
+            context.print_progress(|| {
+                format!("baton deploy first downloads {what}; this plan does not know that file")
+            });
+            None
+        }
         Input::Files(files) => {
-            let source = files.fetch(context, Some(group)).await?;
+            let source =
+                files.fetch(context, Some(group), plain::is_taken_by(context, group)).await?;
             problems = source.problems(version.as_ref());
             Some(source.with_build(context, files.runs_build, &files.asset)?)
         }
@@ -73,7 +82,7 @@ pub async fn preview(
                 context.print_progress(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
             }
             Some(server) => remote::check(context, server, options, source)?,
-            None if source.is_plain => {}
+            None if source.source_kind.is_plain() => {}
             None => {
                 plan_request.directory = is_released_unchanged(context, options, source)
                     .await?
@@ -81,10 +90,13 @@ pub async fn preview(
             }
         }
     }
-    let spec = source.as_ref().and_then(|source| match source.is_plain {
-        true => ServiceFile::for_plain_files().spec,
-        false => definition::spec_of(&source.path),
-    });
+    let spec = match (&source, input) {
+        (Some(source), _) if source.source_kind == SourceKind::Project => {
+            definition::spec_of(&source.path)
+        }
+        (_, Input::Release(_)) => None,
+        _ => ServiceFile::for_plain_files().spec,
+    };
     let mut plan = context
         .client
         .plan(&plan_request)

@@ -120,7 +120,7 @@ pub(crate) async fn make(
                 origin: source.origin.clone(),
                 build: files.record.clone(),
                 job: job.map(|job| job.0),
-                is_plain: source.is_plain,
+                source_kind: source.source_kind,
             };
             let seed_result = match job {
                 None => seeding::run(context, &seed_request).await,

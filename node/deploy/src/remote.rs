@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, Version};
 use baton_mesh::trust::credential::{Rights, Scope};
+use baton_release::header::SourceKind;
 use baton_release::header::{Header, ReadHeader as _};
 use baton_release::origin::Origin;
 use baton_release::trust::release;
@@ -69,9 +70,11 @@ pub(crate) fn check(
     if source.path.is_file() {
         ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
     } else if !definition::would_copy_from_project(context, &source.path) {
-        let file_service = match source.is_plain {
-            true => None,
-            false => check_runnable(&source.path, true).map_err(CommandError::refused)?,
+        let file_service = match source.source_kind {
+            SourceKind::Plain => None,
+            SourceKind::Project => {
+                check_runnable(&source.path, true).map_err(CommandError::refused)?
+            }
         };
         if let Some(service) = options.service.as_ref().or(file_service.as_ref()) {
             release::check_publisher(server.signer().credential(), service)
@@ -170,7 +173,7 @@ async fn upload_as(
     let new_release = NewRelease {
         directory: source.path.clone(),
         service: options.service.clone(),
-        is_plain: source.is_plain,
+        source_kind: source.source_kind,
         version,
         // Without a version, the commit would be used as the version, and two directories from one
         // CI job would count as one release.

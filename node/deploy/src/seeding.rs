@@ -33,7 +33,7 @@ pub async fn seed(
             origin,
             build: None,
             job: None,
-            is_plain: source.is_plain,
+            source_kind: source.source_kind,
         },
     )
     .await

@@ -8,6 +8,7 @@ use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::Signer;
 use baton_release::header::Header;
+use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
 use baton_release::trust::release::{self, ReleaseError};
 use baton_upload::Upload;
@@ -48,8 +49,7 @@ pub struct NewRelease {
     pub version: Version,
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
-    /// Whether the directory has no `baton.toml`, and is released as plain files.
-    pub is_plain: bool,
+    pub source_kind: SourceKind,
 }
 
 /// Release that was made and signed on a machine outside the mesh. Its files stay in their directory.
@@ -67,9 +67,11 @@ impl SignedRelease {
         if credential.is_expired_at(UnixTime(now)) {
             return Err(CommandError::refused(ReleaseError::Expired(credential.name.clone())));
         }
-        let file_service = match new_release.is_plain {
-            true => None,
-            false => check_runnable(&new_release.directory, true).map_err(CommandError::refused)?,
+        let file_service = match new_release.source_kind {
+            SourceKind::Plain => None,
+            SourceKind::Project => {
+                check_runnable(&new_release.directory, true).map_err(CommandError::refused)?
+            }
         };
         if let Some(service) = new_release.service.as_ref().or(file_service.as_ref()) {
             release::check_publisher(credential, service).map_err(CommandError::refused)?;
@@ -85,7 +87,7 @@ impl SignedRelease {
             origin: new_release.origin,
             build: None,
             excluded_paths: Vec::new(),
-            is_plain: new_release.is_plain,
+            source_kind: new_release.source_kind,
             known_releases: Vec::new(),
         };
         let release = ReleaseDescription::scan(&request).map_err(CommandError::refused)?;

@@ -8,6 +8,7 @@ use baton_api::context::{ClientContext, ProgressTimer, user_name};
 use baton_api::exit::{CommandError, Exit};
 use baton_api::request::PrefetchRequest;
 use baton_api::view::{FetchState, GroupView, SeedResult, ServerFetch, format_bytes, list_names};
+use baton_release::header::SourceKind;
 use serde::Serialize;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,23 +31,38 @@ pub struct ReleaseSpread<'a> {
     pub release: &'a SeedResult,
     /// Group that the release is meant for, if one is known.
     pub group: Option<&'a GroupView>,
+    pub source_kind: SourceKind,
     pub started_at: Instant,
 }
 
 impl ReleaseSpread<'_> {
-    /// Tells a group that has no service yet to fetch the release. Returns the servers that fetch it.
+    /// Tells the group to fetch and keep the release, if that is plain or the group has no service yet.
+    /// Returns the servers that fetch it.
     ///
     /// # Errors
     /// The inner error says why no server does.
     pub async fn start(&self) -> Result<Result<Vec<ServerFetch>, String>, CommandError> {
         let SeedResult { release, service, version, .. } = self.release;
         let mut rejection = None;
-        if let Some(group) = self.group.filter(|group| group.service.is_none()) {
+        if let Some(group) =
+            self.group.filter(|group| group.service.is_none() || self.source_kind.is_plain())
+        {
             let request = PrefetchRequest { release: release.clone(), person: user_name() };
             rejection = self.context.client.prefetch(&group.name, &request).await.err();
         }
         let servers = self.servers().await?;
         let reason = match (self.group, rejection) {
+            // A key that only publishes may spread a release, and decides nothing about a group.
+            (_, Some(CommandError { message, exit })) if !servers.is_empty() => {
+                let message = format!(
+                    "{version} spreads, but is not kept across a newer deployment: {message}"
+                );
+                if exit != Exit::Refused {
+                    return Err(CommandError { message, exit });
+                }
+                self.context.console.warn(&message);
+                return Ok(Ok(servers));
+            }
             _ if !servers.is_empty() => return Ok(Ok(servers)),
             (_, Some(rejection)) => rejection.message,
             (None, _) => format!("no group runs {service}. Name the group with -g"),

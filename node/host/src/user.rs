@@ -48,6 +48,11 @@ pub fn id(user: &str) -> io::Result<u32> {
     Ok(find(user)?.uid.as_raw())
 }
 
+/// Like [`id`], but a number needs no entry in the user database. A container's user has none.
+pub fn id_or_number(user: &str) -> io::Result<u32> {
+    user.parse().or_else(|_| id(user))
+}
+
 /// Looks up a user by name or by number.
 fn find(user: &str) -> io::Result<User> {
     let entry = match user.parse() {

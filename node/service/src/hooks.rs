@@ -1,5 +1,6 @@
 //! Runs the hooks and the activation command of one service: one at a time, each with a time limit,
-//! and with its output in the daemon's log. What they start in the background keeps running.
+//! and with its output in the daemon's log. What they start in the background keeps running. Also runs the
+//! group's check, which tells whether the consumer of its files works.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -9,14 +10,17 @@ use std::time::{Duration, SystemTime};
 
 use baton_base::id::{GroupName, NodeName};
 use baton_files::access::FileAccess;
+use baton_rollout::cluster::document::activation::is_url;
+use baton_spec::service::{Readiness, ReadinessProbe};
 use tokio::process::Command;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
-use super::command;
+use super::consumer::{ConsumerUnits, UnitsState};
 use super::launch::{Audience, Launch, Launcher};
 use super::secrets::SecretRedactor;
+use super::{command, probe};
 use baton_host::config::{Hook, HooksConfig};
 use baton_host::executable;
 
@@ -24,10 +28,21 @@ use baton_host::executable;
 const LOCK_FILE: &str = "activating";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Longer checks would let the readiness of a release of files expire between two of them.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const CHECK_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A consumer gets this long to pass its check after an activation, and a second for so many bytes of the release.
+const LOAD_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+const LOAD_TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
+const LOADED_BYTES_PER_SECOND: u64 = 10_000_000;
+
 #[derive(Clone)]
 pub(crate) struct Hooks {
     config: HooksConfig,
     activate: Option<String>,
+    check: Option<String>,
+    units: Arc<Mutex<ConsumerUnits>>,
     directory: PathBuf,
     node: NodeName,
     group: GroupName,
@@ -41,6 +56,8 @@ impl Hooks {
         Self {
             config: launcher.config.hooks.clone(),
             activate: launcher.config.activate.clone(),
+            check: launcher.config.check.clone(),
+            units: Arc::new(Mutex::new(ConsumerUnits::new(launcher.config.activate.as_deref()))),
             directory: launcher.config.unit.directory.clone(),
             node,
             group: launcher.group.clone(),
@@ -58,7 +75,9 @@ impl Hooks {
         launch: Option<&Launch>,
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let args = self.config.commands.get(&hook);
-        let command = args.and_then(|args| self.command(&hook.to_string(), args, launch));
+        let command = args
+            .and_then(|args| args.split_first())
+            .map(|(program, args)| self.command(&hook.to_string(), (program, args), launch));
         let hooks = self.clone();
         let run = async move {
             let Some(command) = command else { return Ok(()) };
@@ -70,16 +89,81 @@ impl Hooks {
         run.instrument(tracing::info_span!("hook", name = %hook, group = %self.group))
     }
 
-    /// Runs the activation command, if there is one, for the release that the directory now shows.
-    pub(crate) async fn activate(&self, launch: &Launch) -> Result<(), String> {
-        let Some(line) = &self.activate else { return Ok(()) };
-        let args = ["/bin/sh", "-c", line].map(str::to_owned);
-        let Some(command) = self.command("activate", &args, Some(launch)) else { return Ok(()) };
-        let span = tracing::info_span!("hook", name = "activate", group = %self.group);
-        let result =
-            self.run_command(command, self.config.activation_timeout).instrument(span).await;
-        let line = command::truncate_line(&self.secrets.redact(line));
-        result.map_err(|error| format!("`{line}` failed: {error}"))
+    /// Runs the activation command, if there is one, for the release that the directory now shows. Then
+    /// waits until the consumer works, for a time that grows with the release's `size_bytes`.
+    pub(crate) async fn activate(&self, launch: &Launch, size_bytes: u64) -> Result<(), String> {
+        let needs_command = self.units.lock().await.prepare().await.map_err(|it| it.to_string())?;
+        if let Some(line) = self.activate.as_ref().filter(|_| needs_command) {
+            let span = tracing::info_span!("hook", name = "activate", group = %self.group);
+            let run = self
+                .run_command(self.shell("activate", line, launch), self.config.activation_timeout);
+            run.instrument(span).await.map_err(|error| self.describe_failure(line, &error))?;
+        }
+        let load_time =
+            LOAD_TIMEOUT_MIN + Duration::from_secs(size_bytes / LOADED_BYTES_PER_SECOND);
+        let time_limit = self.config.explicit_timeout.unwrap_or(load_time.min(LOAD_TIMEOUT_MAX));
+        let deadline = Instant::now() + time_limit;
+        loop {
+            let failure = match self.poll_units().await? {
+                Some(starting) => Err(starting),
+                None => self.run_check(launch).await,
+            };
+            match failure {
+                Err(reason) if Instant::now() >= deadline => {
+                    return Err(format!("{reason} (after {time_limit:?})"));
+                }
+                Err(_) => sleep(CHECK_RETRY_DELAY).await,
+                Ok(()) => return Ok(()),
+            }
+        }
+    }
+
+    /// Fails unless the consumer works: the units that the activation command names, and the group's check.
+    pub(crate) async fn check_consumer(&self, launch: &Launch) -> Result<(), String> {
+        self.poll_units().await?.map_or(Ok(()), Err)?;
+        self.run_check(launch).await
+    }
+
+    /// Fails for a unit that has failed, and names one that is still starting.
+    async fn poll_units(&self) -> Result<Option<String>, String> {
+        match self.units.lock().await.poll().await.map_err(|it| it.to_string())? {
+            UnitsState::Working => Ok(None),
+            UnitsState::Starting(reason) => Ok(Some(reason)),
+            UnitsState::Failed(reason) => Err(self.secrets.redact(&reason)),
+        }
+    }
+
+    async fn run_check(&self, launch: &Launch) -> Result<(), String> {
+        let Some(check) = &self.check else { return Ok(()) };
+        let result = match check.split_once("://").filter(|_| is_url(check)) {
+            Some((scheme, rest)) => {
+                let scheme = scheme.to_ascii_lowercase();
+                let probe = ReadinessProbe::Http(format!("{scheme}://{rest}"));
+                let mut ready =
+                    Readiness { timeout: CHECK_TIMEOUT, ..Readiness::with_probe(probe) };
+                ready.http_options.has_tls = scheme == "https";
+                probe::probe(&ready, &launch.tree, None, &self.secrets)
+                    .await
+                    .map_err(|it| it.to_string())
+            }
+            None => match timeout(CHECK_TIMEOUT, command::run(self.shell("check", check, launch)))
+                .await
+            {
+                Ok(Ok(exit)) if exit.status.success() => Ok(()),
+                Ok(Ok(exit)) => Err(exit.describe_redacted(&self.secrets)),
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(format!("killed after {CHECK_TIMEOUT:?}")),
+            },
+        };
+        result.map_err(|error| format!("the check {}", self.describe_failure(check, &error)))
+    }
+
+    fn describe_failure(&self, line: &str, error: &str) -> String {
+        format!("`{}` failed: {error}", command::truncate_line(&self.secrets.redact(line)))
+    }
+
+    fn shell(&self, name: &str, line: &str, launch: &Launch) -> Command {
+        self.command(name, ("/bin/sh", &["-c", line].map(str::to_owned)), Some(launch))
     }
 
     async fn run_command(&self, mut command: Command, time_limit: Duration) -> Result<(), String> {
@@ -107,8 +191,12 @@ impl Hooks {
         Err(error)
     }
 
-    fn command(&self, name: &str, args: &[String], launch: Option<&Launch>) -> Option<Command> {
-        let (program, arguments) = args.split_first()?;
+    fn command(
+        &self,
+        name: &str,
+        (program, arguments): (&str, &[String]),
+        launch: Option<&Launch>,
+    ) -> Command {
         let mut command = Command::new(program);
         command
             .args(arguments)
@@ -125,7 +213,7 @@ impl Hooks {
                 .env("BATON_VERSION", launch.version.as_str())
                 .env("BATON_RELEASE_DIR", &launch.tree);
         }
-        Some(command)
+        command
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
 use baton_protocol::node::settings::DecryptedRevision;
-use baton_release::header::ReadHeader as _;
+use baton_release::header::{ReadHeader as _, SourceKind};
 use baton_rollout::cluster::job::RunId;
 use baton_rollout::slot::{InstanceName, Slot};
 use baton_spec::container::ContainerSpec;
@@ -74,6 +74,7 @@ pub struct Launch {
     pub(crate) release: ReleaseId,
     pub(crate) version: Version,
     pub(crate) kind: ServiceKind,
+    pub(crate) source_kind: SourceKind,
     pub(crate) spec: ServiceSpec,
     /// Address whose connections are counted.
     pub(crate) listen_address: Option<SocketAddr>,
@@ -267,6 +268,7 @@ impl Launcher {
         Ok(Launch {
             release,
             version: header.version,
+            source_kind: header.source_kind,
             kind,
             spec,
             listen_address: listen,

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::{GroupName, ReleaseId};
+use baton_release::header::SourceKind;
+use baton_rollout::agent::service::RoomFailure;
 use baton_rollout::slot::Slot;
 
 use super::directory::{GroupDirectory, LinkMode, persist};
@@ -78,7 +80,24 @@ impl Launcher {
     /// Returns the directory, ready to show a release.
     pub(crate) fn directory_for(&self, launch: &Launch) -> GroupDirectory {
         let manifest = self.store.manifest(launch.release).ok();
-        self.directory().with_assets(&launch.spec.assets).with_manifest(manifest)
+        // `check_kind` has refused an owner that does not exist.
+        let owner = self.config.owner.as_deref().and_then(|name| user::id_or_number(name).ok());
+        self.directory().with_assets(&launch.spec.assets).with_manifest(manifest).with_owner(owner)
+    }
+
+    /// Returns how the directory shows a release. Containers may have mounted a stable one, so it stays
+    /// that for all files that need no `writable`.
+    pub(crate) fn link_mode(&self, launch: &Launch) -> LinkMode {
+        let is_stable = || {
+            (self.config.owner.is_some() || self.directory().is_stable())
+                && self.writable_paths(launch).is_empty()
+        };
+        match launch.source_kind {
+            _ if launch.kind.has_process() => LinkMode::Entries,
+            SourceKind::Plain => LinkMode::Stable,
+            SourceKind::Project if is_stable() => LinkMode::Stable,
+            SourceKind::Project => LinkMode::Whole,
+        }
     }
 
     /// Returns the user of the units that baton writes; `None` if it writes none.
@@ -135,8 +154,9 @@ impl Launcher {
         if is_new && self.kind.start_method() != StartMethod::DropIn {
             self.check_overlaps()?;
         }
-        let can_show =
-            self.kind.start_method() == StartMethod::GeneratedUnit && launch.container.is_none();
+        let can_show = self.kind.start_method() == StartMethod::GeneratedUnit
+            && launch.container.is_none()
+            && self.link_mode(launch) != LinkMode::Stable;
         let is_free =
             is_new || (directory.is_empty() && self.path_overlaps.covering_groups.is_empty());
         if can_show && is_free && self.has_directory() && self.path_overlaps.covered_group.is_none()
@@ -145,7 +165,7 @@ impl Launcher {
         }
         if !launch.kind.has_process() || self.shows_releases(launch) {
             directory
-                .check(launch.release, &launch.tree, link_mode_for(launch))
+                .check(launch.release, &launch.tree, self.link_mode(launch))
                 .map_err(directory.error_context())?;
         }
         Ok(())
@@ -177,15 +197,26 @@ impl Launcher {
         if launch.kind.has_process() {
             return match self.kind.start_method() {
                 // The cap lets such a server go without consent to downtime.
-                _ if config.activate.is_some() => Err(format!(
-                    "the release has a process, and a group with an activation command takes only files: {}",
-                    suggest(Fix::set_group(group).option("--activate", "none"))
+                _ if config.has_consumer() => Err(format!(
+                    "the release has a process, and a group with an activation command or a check takes only files: {}",
+                    suggest(Fix::set_group(group).option("--activate", "none").option("--check", "none"))
                 )),
                 StartMethod::Shim if !config.unit.persist.is_empty() => {
                     Err("`persist` for a process needs a daemon that systemd has started: systemctl start baton".to_owned())
                 }
                 _ => Ok(()),
             };
+        }
+        if let Some(owner) = &config.owner {
+            user::id_or_number(owner).map_err(|error| {
+                format!("the owner {error}. Create that user on this server, or name the number of a container's user")
+            })?;
+            if self.link_mode(launch) != LinkMode::Stable {
+                return Err(
+                    "the group has an owner, which does not go with `writable` in baton.toml"
+                        .to_owned(),
+                );
+            }
         }
         let directory = self.directory();
         let is_persist_missing = config
@@ -205,7 +236,7 @@ impl Launcher {
             _ if config.second_slot.is_some() => {
                 "has a second_port, which files do not need: remove it".to_owned()
             }
-            (_, Some(other)) if !directory.is_link() => {
+            (_, Some(other)) if !directory.shows_files() => {
                 format!("has a directory that holds that of {other}: choose another one")
             }
             (UnitOrigin::Generated { user: None }, _)
@@ -252,7 +283,8 @@ impl Launcher {
         persist::create_missing(&self.directory(), &launch.tree, &manifest, owner)?;
         self.isolate_data(launch, HandoverPhase::Upkeep)?;
         self.provision_writable(launch, user.as_deref())?;
-        user.map_or(Ok(()), |user| self.chown_private_files(launch, &user))
+        let reader = self.config.owner.clone().or(user);
+        reader.map_or(Ok(()), |user| self.chown_private_files(launch, &user))
     }
 
     /// Gives each database a directory of its own, and returns those that a process has open.
@@ -334,7 +366,7 @@ impl Launcher {
     ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
         let (directory, release, tree) =
             (self.directory_for(launch), launch.release, launch.tree.clone());
-        let link_mode = link_mode_for(launch);
+        let link_mode = self.link_mode(launch);
         self.shows_releases(launch).then_some(move || {
             let result = match force || !directory.is_serving(release) {
                 true => directory
@@ -362,23 +394,51 @@ impl Launcher {
             return Ok(());
         }
         self.directory_for(&launch)
-            .prepare_draft(release, &launch.tree, link_mode_for(&launch))
+            .prepare_draft(release, &launch.tree, self.link_mode(&launch))
             .map_err(self.directory().error_context())
     }
 
     /// Rejects a release of files that this server's directory cannot take.
-    pub(crate) fn check_room(&self, release: ReleaseId) -> Result<(), String> {
+    pub(crate) fn check_room(&self, release: ReleaseId) -> Result<(), RoomFailure> {
         let launch = self.load(release)?;
         if launch.kind.has_process() {
             return Ok(());
         }
         self.check_kind(&launch)?;
-        let directory = self.directory_for(&launch);
+        let (directory, link_mode) = (self.directory_for(&launch), self.link_mode(&launch));
+        if link_mode == LinkMode::Stable {
+            directory.check(release, &launch.tree, link_mode).map_err(directory.error_context())?;
+        }
         let current_manifest =
             directory.current_release().and_then(|it| self.store.manifest(it).ok());
-        directory
-            .check_room(release, &launch.tree, current_manifest.as_deref())
-            .map_err(directory.error_context())
+        directory.check_room((release, &launch.tree), current_manifest.as_deref(), link_mode)
+    }
+
+    /// Verifies the files that the group's directory shows, and replaces those that differ. Returns the
+    /// first of them. The release in the store must just have been verified. Does blocking I/O.
+    pub(crate) fn repair_directory(&self, release: ReleaseId) -> Result<Option<PathBuf>, String> {
+        let launch = self.load(release)?;
+        let directory = self.directory_for(&launch);
+        let find_difference = || {
+            std::io::Result::Ok(
+                directory.scrub(Some(&launch.tree), &mut |_| {})?.first_still_modified(),
+            )
+        };
+        let repair = || {
+            let Some(path) = find_difference()? else { return Ok(None) };
+            let link_mode =
+                if directory.is_link() { LinkMode::Whole } else { self.link_mode(&launch) };
+            directory.publish_again(release, &launch.tree, link_mode)?;
+            directory.delete_old_views_later(&launch.tree);
+            match find_difference()? {
+                Some(path) => Err(std::io::Error::other(format!(
+                    "{} differs from the release",
+                    path.display()
+                ))),
+                None => Ok(Some(path)),
+            }
+        };
+        repair().map_err(directory.error_context())
     }
 
     fn shows_releases(&self, launch: &Launch) -> bool {
@@ -396,8 +456,4 @@ impl Launcher {
         };
         manages_directory && directory.has_views()
     }
-}
-
-fn link_mode_for(launch: &Launch) -> LinkMode {
-    if launch.kind.has_process() { LinkMode::Entries } else { LinkMode::Whole }
 }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use baton_base::collect::CollectTree as _;
+use baton_base::id::ReleaseId;
 use baton_base::id::{GroupName, NodeName, PermitId};
 use baton_protocol::node::settings::ProcessSettings;
 use baton_rollout::agent::jobs::JobAction;
@@ -104,7 +105,10 @@ impl Services {
         }
         Self {
             notes: groups.keys().map(|name| (name.clone(), DeployNotes::default())).collect_map(),
-            drafts: groups.keys().map(|name| (name.clone(), ViewDraft::default())).collect_map(),
+            drafts: groups
+                .keys()
+                .map(|name| (name.clone(), ViewDraft::new(store.hashes())))
+                .collect_map(),
             mesh_settings: groups
                 .keys()
                 .map(|name| (name.clone(), SharedMeshSettings::default()))
@@ -300,13 +304,25 @@ impl Services {
         pace: &mut dyn FnMut(u64),
     ) -> BTreeMap<GroupName, ModifiedFiles> {
         let scrub = |group: &GroupName| {
-            let result = self.launcher(&Slot::First.with_name(group))?.directory().scrub(pace);
+            let result =
+                self.launcher(&Slot::First.with_name(group))?.directory().scrub(None, pace);
             let warn = |error: &std::io::Error| {
                 tracing::warn!(%group, %error, "the scrub has not read the whole directory");
             };
             Some((group.clone(), result.inspect_err(warn).ok()?))
         };
         self.groups.keys().filter_map(scrub).collect_map()
+    }
+
+    /// Verifies what a group's directory shows, and repairs it from the store, which must just have been
+    /// verified. Returns the release, with the first file that differed. Does blocking I/O.
+    pub fn repair_directory(
+        &self,
+        group: &GroupName,
+    ) -> Option<(ReleaseId, Result<Option<PathBuf>, String>)> {
+        let launcher = self.launcher(&Slot::First.with_name(group))?;
+        let release = launcher.directory().current_release()?;
+        self.store.is_usable(release).then(|| (release, launcher.repair_directory(release)))
     }
 
     pub async fn environment(&self, instance: &InstanceName) -> Result<ServiceEnvironment, String> {

@@ -98,7 +98,7 @@ pub struct LocalGroupSettings {
     pub has_plain_directory: bool,
     /// Hash of the server's activation command, whose text may hold a secret.
     pub activation_hash: Option<String>,
-    /// Whether that command or the hook `after_ready` tells if a release of files works.
+    /// Whether that command, a check or the hook `after_ready` tells if a release of files works.
     pub checks_files: bool,
     /// Whether the server passes the group's environment variables to the service (`group_env`).
     pub takes_variables: bool,
@@ -124,12 +124,12 @@ impl LocalGroupSettings {
                 .is_some_and(|port| site::has_port(group, port)),
             edition: SiteEdition::detect(group),
             persist: unit.persist.clone(),
-            shows_files: GroupDirectory::new(&unit.directory, &unit.persist).is_link(),
+            shows_files: GroupDirectory::new(&unit.directory, &unit.persist).shows_files(),
             has_plain_directory: config.has_custom_directory
                 && !config.unit.is_adopted()
                 && provisioned_kind(config).is_none(),
             activation_hash: config.activate.as_deref().map(command_hash),
-            checks_files: config.activate.is_some()
+            checks_files: config.has_consumer()
                 || config.hooks.commands.contains_key(&Hook::AfterReady),
             takes_variables: config.takes_group_env,
             overridden: config.overridden_keys.iter().map(|it| (*it).to_owned()).collect_set(),
@@ -169,15 +169,14 @@ fn command_hash(command: &str) -> String {
     blake3::hash(command.as_bytes()).to_string()
 }
 
-/// Returns whether provisioning would change this server's `directory` or `activate`. Does blocking
+/// Returns whether provisioning would change this server's `directory`, `activate`, `check` or `owner`. Does blocking
 /// I/O.
 pub fn is_activation_outdated(
     group: &GroupName,
     config: &GroupConfig,
     activation: &Activation,
 ) -> bool {
-    let Some(directory) = &activation.directory else { return false };
-    if config.unit.directory == Path::new(directory) && config.activate == activation.command {
+    if activation.directory.is_none() || config.activation() == *activation {
         return false;
     }
     let text = config::read(Path::new(DEFAULT_CONFIG)).unwrap_or_default();

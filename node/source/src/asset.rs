@@ -20,7 +20,7 @@ use baton_files::runnable::SERVICE_FILE;
 pub struct AssetOptions {
     /// Name of the archive, in which `*` stands for any characters.
     pub asset: Option<String>,
-    /// Expected SHA-256 of the asset. Overrides the one that GitHub reports.
+    /// Expected SHA-256 of the asset, or of the file from a URL. Overrides the one that GitHub reports.
     pub sha256: Option<Checksum>,
     /// File with a GitHub token, for a private repository. The token needs the permission
     /// "Contents: read".
@@ -68,7 +68,7 @@ impl AssetOptions {
         });
         let archive = directory.join("archive");
         download(context, &github, asset, &archive)?;
-        verify_checksum(&archive, &asset.name, expected_checksum)?;
+        expected_checksum.verify(&archive, &asset.name)?;
         let files = unpack(&archive, format)?;
         context.print_progress(|| format!("commit {} by {}", origin.commit, origin.author));
         Ok((files, Checkout { origin, version, warning: None }))
@@ -97,13 +97,6 @@ fn download(
     let mut progress =
         |size| progress_bar.iter().for_each(|bar| bar.show(size, asset.size, "bytes downloaded"));
     Ok(github.download_asset(asset, to, &mut progress)?)
-}
-
-fn verify_checksum(file: &Path, name: &str, expected: Checksum) -> Result<(), CommandError> {
-    let actual = Checksum::of_file(file).map_err(CommandError::error)?;
-    let text =
-        || format!("{name} has the SHA-256 {actual} instead of {expected}; nothing was changed");
-    (actual == expected).then_some(()).ok_or_else(|| CommandError::refused(text()))
 }
 
 /// Unpacks an archive into a sibling directory, and returns the directory to release.

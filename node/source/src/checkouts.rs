@@ -15,7 +15,7 @@ use baton_files::access::{self};
 
 pub const CHECKOUTS_DIR: &str = "/var/tmp";
 
-const PREFIX: &str = "baton-checkout-";
+pub(crate) const PREFIX: &str = "baton-checkout-";
 
 /// A new directory is kept this long without a lock, because its command may be about to lock it.
 const LOCK_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -35,17 +35,25 @@ impl CheckoutDir {
 
 /// Creates a locked directory, after deleting those that earlier commands have abandoned.
 pub fn temporary_directory() -> Result<CheckoutDir, CommandError> {
-    delete_abandoned();
-    let result = access::temporary_directory(CHECKOUTS_DIR, PREFIX).and_then(|directory| {
+    temporary_directory_in(CHECKOUTS_DIR.as_ref())
+}
+
+pub(crate) fn temporary_directory_in(parent: &Path) -> Result<CheckoutDir, CommandError> {
+    delete_abandoned_in(parent);
+    let result = access::temporary_directory(parent, PREFIX).and_then(|directory| {
         let lock = File::open(&directory)?;
         lock.lock().map(|()| CheckoutDir { directory, _lock: lock })
     });
-    result.map_err(|error| CommandError::refused(format!("{CHECKOUTS_DIR}: {error}")))
+    result.map_err(|error| CommandError::refused(format!("{}: {error}", parent.display())))
 }
 
 /// Deletes this user's directories that no running command uses. Does blocking I/O.
 pub fn delete_abandoned() {
-    for entry in fs::read_dir(CHECKOUTS_DIR).into_iter().flatten().flatten() {
+    delete_abandoned_in(CHECKOUTS_DIR.as_ref());
+}
+
+fn delete_abandoned_in(parent: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
             // Another command may be deleting it at the same time.
             let _ = baton_files::remove::tree(entry.path());

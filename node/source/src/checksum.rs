@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::str::FromStr;
 
+use baton_api::exit::CommandError;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use sha2::{Digest as _, Sha256};
 
@@ -17,6 +18,18 @@ const BUFFER_BYTES: usize = 64 * 1024;
 pub struct Checksum([u8; 32]);
 
 impl Checksum {
+    pub(crate) fn of_bytes(bytes: impl AsRef<[u8]>) -> Self {
+        Self(Sha256::digest(bytes).into())
+    }
+
+    /// Fails unless a file has this checksum. Messages call it `name`.
+    pub(crate) fn verify(self, file: &Path, name: &str) -> Result<(), CommandError> {
+        let actual = Self::of_file(file).map_err(CommandError::error)?;
+        let text =
+            || format!("{name} has the SHA-256 {actual} instead of {self}; nothing was changed");
+        (actual == self).then_some(()).ok_or_else(|| CommandError::refused(text()))
+    }
+
     pub fn of_file(path: &Path) -> io::Result<Self> {
         let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
         let mut buffer = vec![0; BUFFER_BYTES];

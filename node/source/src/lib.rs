@@ -1,4 +1,4 @@
-//! Gets the files that a release is made from: a directory, a release file, a git commit, a GitHub
+//! Gets the files that a release is made from: a directory, a file, a URL, a git commit, a GitHub
 //! asset or a container image. The files are on this machine, or arrive as an upload.
 //! [`project`] detects which kind of application they contain.
 //!
@@ -14,11 +14,13 @@ pub mod composer;
 pub mod contents;
 pub mod definition;
 pub mod dockerfile;
+pub mod download;
 pub mod git;
 pub mod github;
 pub mod htaccess;
 mod ignored;
 pub mod image;
+mod linked_files;
 mod macos;
 pub mod migrations;
 pub mod monorepo;
@@ -31,6 +33,7 @@ use std::path::{Path, PathBuf};
 
 use asset::AssetOptions;
 use baton_base::id::{GroupName, Version};
+use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
 pub use checkouts::{CHECKOUTS_DIR, CheckoutDir, temporary_directory};
 use git::{Checkout, Repository};
@@ -59,8 +62,7 @@ pub struct ReleaseSource {
     /// Whether the files are a fresh checkout of a commit, or an equivalent copy of a working
     /// directory. Only such files are built.
     pub is_commit: bool,
-    /// Whether the directory has no `baton.toml`, and is released as plain files.
-    pub is_plain: bool,
+    pub source_kind: SourceKind,
     /// Paths of a project that stay out because git ignores them.
     ignored: BTreeSet<PathBuf>,
     /// Keeps the temporary directory alive until the release is packed.
@@ -82,7 +84,7 @@ impl ReleaseSource {
             origin,
             version: None,
             is_commit: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
             _checkout: None,
         })
@@ -95,7 +97,7 @@ impl ReleaseSource {
             origin: None,
             version: None,
             is_commit: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
             _checkout: Some(checkout),
         }
@@ -116,7 +118,7 @@ impl ReleaseSource {
             origin,
             version,
             is_commit: true,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
             _checkout: Some(checkout),
         })
@@ -164,7 +166,7 @@ impl ReleaseSource {
             origin: self.origin,
             version,
             is_commit: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
             _checkout: Some(directory),
         })
@@ -358,7 +360,7 @@ impl ReleaseSource {
             origin,
             version,
             is_commit: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
             _checkout: Some(directory),
         })
@@ -380,7 +382,7 @@ impl ReleaseSource {
             origin,
             version,
             is_commit: true,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
             _checkout: Some(checkout),
         })

@@ -1,10 +1,12 @@
 //! Plain files: a single file, or a directory without a `baton.toml`.
 
 use std::fs;
+use std::path::Path;
 
 use baton_api::exit::CommandError;
 use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
+use baton_release::header::SourceKind;
 
 use crate::{ReleaseSource, definition, monorepo, temporary_directory};
 
@@ -21,12 +23,18 @@ impl ReleaseSource {
     /// link where the file systems allow it. Does blocking I/O.
     pub fn into_plain(self) -> Result<Self, CommandError> {
         let Some(name) = self.path.file_name().filter(|_| !self.path.is_dir()) else {
-            return Ok(Self { is_commit: false, is_plain: true, ..self });
+            return Ok(Self { is_commit: false, source_kind: SourceKind::Plain, ..self });
         };
         if name == SERVICE_FILE {
             return Err(CommandError::refused(
                 "name the directory of this baton.toml, and not the file",
             ));
+        }
+        // An upload or a download has such a directory already.
+        let is_alone = |parent: &&Path| parent.read_dir().is_ok_and(|entries| entries.count() == 1);
+        let is_temporary = self._checkout.is_some() && !self.path.is_symlink();
+        if let Some(parent) = self.path.parent().filter(|it| is_temporary && is_alone(it)) {
+            return Ok(Self { path: parent.to_owned(), source_kind: SourceKind::Plain, ..self });
         }
         let checkout = temporary_directory()?;
         let (directory, file) =
@@ -44,7 +52,7 @@ impl ReleaseSource {
                     crate::CHECKOUTS_DIR
                 ))
             })?;
-        Ok(Self { is_plain: true, ..Self::in_checkout(checkout, directory) })
+        Ok(Self { source_kind: SourceKind::Plain, ..Self::in_checkout(checkout, directory) })
     }
 }
 

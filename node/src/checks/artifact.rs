@@ -24,7 +24,7 @@ pub(super) fn empty_files(facts: &Facts) -> Vec<Problem> {
             },
         ),
     );
-    if findings.is_empty() && release.is_plain && release.is_empty {
+    if findings.is_empty() && release.source_kind.is_plain() && release.is_empty {
         findings.push((version, format!("the files of {version} have 0 bytes")));
     }
     let problems = findings.into_iter().filter_map(|(topic, text)| {

@@ -16,7 +16,7 @@ use crate::facts::Facts;
 pub(crate) fn unshared_paths(facts: &Facts) -> Vec<Problem> {
     let [(_, first_server), _, ..] = facts.members.as_slice() else { return Vec::new() };
     // A plain release has no users who write.
-    if facts.has_separate_files() || facts.release.is_plain {
+    if facts.has_separate_files() || facts.release.source_kind.is_plain() {
         return Vec::new();
     }
     let with_data = facts.servers.iter().find(|(_, server)| server.has_persisted_data);

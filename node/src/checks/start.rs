@@ -42,9 +42,11 @@ fn unfit_reason(facts: &Facts, server: &PreflightFacts) -> Option<String> {
             "nginx has the group's port, to serve releases with [files], and this one has a process. Give it a group of its own".to_owned(),
         );
     }
-    if settings.is_some_and(|settings| settings.activation_hash.is_some()) {
+    if settings.is_some_and(|settings| {
+        settings.activation_hash.is_some() || settings.keys.contains_key("check")
+    }) {
         return Some(
-            "a server with an activation command refuses this release, because it has a process. Give it a group of its own".to_owned(),
+            "a server with an activation command or a check refuses this release, because it has a process. Give it a group of its own".to_owned(),
         );
     }
     if let Some(name) = requirements.invalid_variable.as_ref().filter(|_| server.has_generated_unit)
@@ -69,13 +71,15 @@ fn unfit_site_reason(facts: &Facts, server: &LocalGroupSettings) -> Option<Strin
 }
 
 /// Finds a server that would switch files elsewhere than the group says, or without its activation
-/// command.
+/// command, check or owner.
 fn missing_activation(facts: &Facts, server: &LocalGroupSettings) -> Option<Problem> {
     let (group, activation) = (&facts.group, &facts.settings.activation);
     let directory = activation.directory.as_ref()?;
     let missing_key = match (server.has_plain_directory, &server.activation_hash) {
         (false, _) => "directory",
         (true, None) if activation.command.is_some() => "activate",
+        (true, _) if activation.check.is_some() && !server.keys.contains_key("check") => "check",
+        (true, _) if activation.owner.is_some() && !server.keys.contains_key("owner") => "owner",
         (true, _) => return None,
     };
     let fix = Fix::set_group(group).option("--directory", directory);

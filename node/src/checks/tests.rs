@@ -2,6 +2,7 @@
 
 use baton_api::problem::{Problem, ProblemKind, describe};
 use baton_base::id::NodeId;
+use baton_release::header::SourceKind;
 use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::shared_storage::PathSharing;
 use baton_service::preflight::PreflightFacts;
@@ -77,7 +78,7 @@ fn data_in_a_container_stops_all_but_a_rollback() {
 #[test]
 fn small_file_among_others_may_become_empty() {
     let mut facts = two_servers();
-    facts.release.is_plain = true;
+    facts.release.source_kind = SourceKind::Plain;
     facts.release.emptied_files.insert("blocklist".to_owned(), 80);
     assert_eq!(stops(&facts), []);
     facts.release.is_empty = true;
@@ -104,8 +105,11 @@ fn printed_fact_lifts_each_stop_that_offers_one() {
 #[test]
 fn server_without_the_activation_command_is_refused() {
     let mut facts = two_servers();
-    facts.settings.activation =
-        Activation { directory: Some("/srv/model".to_owned()), command: Some("reload".to_owned()) };
+    facts.settings.activation = Activation {
+        directory: Some("/srv/model".to_owned()),
+        command: Some("reload".to_owned()),
+        ..Default::default()
+    };
     let mut text_with = |has_plain_directory, command_hash: Option<&str>| {
         let activation_hash = command_hash.map(str::to_owned);
         let settings =

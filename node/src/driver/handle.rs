@@ -10,6 +10,7 @@ use baton_base::time::Instant;
 use baton_mesh::signed_header::SignedHeader;
 use baton_protocol::node::{Input, Node, Operation, OperationError, OperationResponse};
 use baton_release::build::BuildRecord;
+use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
 use baton_rollout::agent::gates::GateResult;
 use serde::Serialize;
@@ -62,8 +63,7 @@ pub struct SeedSpec {
     pub build: Option<BuildRecord>,
     /// Job whose key signs the release, instead of the key of this server.
     pub job: Option<BuildJob>,
-    /// Whether the directory has no `baton.toml`, and is released as plain files.
-    pub is_plain: bool,
+    pub source_kind: SourceKind,
     /// Signed release to import. `source` then only names it in messages.
     pub upload: Option<Arc<UploadedRelease>>,
 }

@@ -173,6 +173,7 @@ mod tests {
     use baton_base::id::{NodeId, Sequence};
     use baton_mesh::chunk::ChunkSet;
     use baton_mesh::compression::compress;
+    use baton_release::header::SourceKind;
     use tempfile::TempDir;
     use tokio::sync::Semaphore;
 
@@ -198,7 +199,7 @@ mod tests {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
-            is_plain: false,
+            source_kind: SourceKind::Project,
             known_releases: Vec::new(),
         };
         let release = store.pack(&request, &|_| {}).unwrap().id;

@@ -9,15 +9,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::sleep;
 use std::time::Duration;
 
-use baton_base::id::GroupName;
+use baton_base::id::{GroupName, ReleaseId};
 use baton_files::file::replace_private;
 use baton_host::modified_files::ModifiedFiles;
 use baton_host::store::Store;
 use baton_protocol::node::Input;
-use baton_rollout::agent::releases::StoreEvent;
+use baton_rollout::agent::releases::{CheckScope, StoreEvent};
 use baton_service::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+
+use super::storage::find_damage;
 
 /// Leaves the disk to the services that start after a boot.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(600);
@@ -48,6 +50,9 @@ pub(crate) struct ScrubHandle {
     report: Arc<Mutex<ScrubReport>>,
     wake_tx: SyncSender<()>,
     crash_request_at: Arc<Mutex<Option<std::time::Instant>>>,
+    store: Weak<Store>,
+    services: Weak<Services>,
+    inputs: mpsc::WeakSender<Input>,
 }
 
 impl ScrubHandle {
@@ -61,7 +66,15 @@ impl ScrubHandle {
         let (report, (wake, wake_rx)) = (Arc::new(Mutex::new(load(&file))), sync_channel(1));
         // A sleeping thread must not keep the lock of the store.
         let (store, services) = (Arc::downgrade(store), Arc::downgrade(services));
-        let scrubber = Scrubber { store, services, result_tx, report: Arc::clone(&report), file };
+        let handle = Self {
+            report: Arc::clone(&report),
+            wake_tx: wake,
+            crash_request_at: Arc::default(),
+            store: store.clone(),
+            services: services.clone(),
+            inputs: result_tx.downgrade(),
+        };
+        let scrubber = Scrubber { store, services, result_tx, report, file };
         let run = move || {
             let mut pause = FIRST_PASS_DELAY;
             while wake_rx.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected)
@@ -71,7 +84,29 @@ impl ScrubHandle {
             }
         };
         std::thread::Builder::new().name("scrub".to_owned()).spawn(run)?;
-        Ok(Self { report, wake_tx: wake, crash_request_at: Arc::default() })
+        Ok(handle)
+    }
+
+    pub(crate) fn is_usable(&self, release: ReleaseId) -> bool {
+        self.store.upgrade().is_some_and(|store| store.is_usable(release))
+    }
+
+    /// Reads a stored release at the speed of the disk, and returns its damage, which the node then repairs.
+    pub(crate) fn check_release(&self, release: ReleaseId) -> Option<String> {
+        let store = self.store.upgrade()?;
+        let damage =
+            find_damage(&store, release, CheckScope::All).filter(|_| store.is_staged(release))?;
+        let event = StoreEvent::Checked { release, damage: Some(damage.clone()) };
+        self.inputs.upgrade()?.blocking_send(Input::Store(event)).ok()?;
+        Some(damage)
+    }
+
+    /// See [`Services::repair_directory`].
+    pub(crate) fn repair_directory(
+        &self,
+        group: &GroupName,
+    ) -> Option<(ReleaseId, Result<Option<PathBuf>, String>)> {
+        self.services.upgrade()?.repair_directory(group)
     }
 
     /// Starts a pass at once, or after the current one.

@@ -14,6 +14,7 @@ use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::node::{Input, Node};
 use baton_release::header::ReadHeader as _;
+use baton_release::header::SourceKind;
 use baton_release::portion::{Portion, PortionEvent};
 use baton_release::trust::release::{self, ReleaseError};
 use baton_rollout::agent::releases::StoreEvent;
@@ -253,7 +254,7 @@ impl SeedContext {
             origin: seed.origin.clone(),
             build: seed.build.clone(),
             excluded_paths: source_units.flat_map(|unit| unit.persist.clone()).collect(),
-            is_plain: seed.is_plain,
+            source_kind: seed.source_kind,
             known_releases: self.known_releases.clone(),
         })
     }
@@ -296,9 +297,9 @@ impl SeedContext {
             return self.pack_for_job(seed, job, on_progress);
         }
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
-        let service_in_spec = match seed.is_plain {
-            true => None,
-            false => check_runnable(&seed.source, self.has_adopted_unit())?,
+        let service_in_spec = match seed.source_kind {
+            SourceKind::Plain => None,
+            SourceKind::Project => check_runnable(&seed.source, self.has_adopted_unit())?,
         };
         if let Some(service) = seed.service.as_ref().or(service_in_spec.as_ref()) {
             release::check_publisher(self.credentials.newest(publisher.credential()), service)?;
@@ -434,7 +435,7 @@ mod tests {
             origin: None,
             build: None,
             job: None,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             upload: None,
         };
         let refused = context.pack(&seed, &|_| {}, &drop).unwrap_err().to_string();

@@ -114,7 +114,7 @@ fn node_config(
         groups_with_activation: config
             .groups
             .iter()
-            .filter(|(_, group)| group.activate.is_some())
+            .filter(|(_, group)| group.has_consumer())
             .map(|(name, _)| name.clone())
             .collect_set(),
         persist_paths: config

@@ -19,6 +19,7 @@ pub(crate) mod overview;
 pub(crate) mod preflight;
 pub(crate) mod query;
 pub(crate) mod query_handler;
+pub(crate) mod repairs;
 pub mod rules;
 pub(crate) mod service_logs;
 pub(crate) mod site_check;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::health::DialTargets;
 use super::preflight::{containers, definition, requirements, shared_storage};
+use super::repairs::ScrubQuery;
 use super::{build_inputs, service_logs, site_check};
 use crate::driver::{LEADER_QUERY_TIMEOUT, NodeHandle};
 use baton_api::LeaderQuery;
@@ -51,6 +52,7 @@ pub(crate) enum NodeQuery {
         queue_of: GroupName,
         ticket: QueueTicket,
     },
+    Scrub(ScrubQuery),
     /// An encoded call about a build job.
     #[serde(skip)]
     Build(Vec<u8>),

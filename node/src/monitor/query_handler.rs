@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use super::health::{self, DialTargets, SelfCheck};
 use super::preflight::shared_storage;
 use super::query::{NodeQuery, SurveyQuery};
+use super::repairs::Repairs;
 use super::{Monitor, MonitorState, build_jobs, deployers, service_logs, site_check};
 use crate::driver::{QueryHandler, QueryReply};
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -39,7 +40,7 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
         (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
     let (config, query_permits) =
         (Arc::new(config), Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)));
-    let mut queue = DeployQueue::default();
+    let (mut queue, repairs) = (DeployQueue::default(), Repairs::default());
     let log_read_permits = Arc::new(Semaphore::new(service_logs::CONCURRENT_READS_MAX));
     let storage_check_permits = Arc::new(Semaphore::new(shared_storage::CONCURRENT_CHECKS_MAX));
     let marker_permits = Arc::new(Semaphore::new(site_check::MARKERS_MAX));
@@ -134,6 +135,13 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                 QueryReply::Now(payload.respond(node, now).unwrap_or_default())
             }
             NodeQuery::Requirements(payload) => reply_async(&query_permits, payload.respond()),
+            NodeQuery::Scrub(request) => QueryReply::Now(
+                state
+                    .scrub
+                    .get()
+                    .map(|scrub| json(&repairs.respond(scrub, from, node, &request)))
+                    .unwrap_or_default(),
+            ),
             NodeQuery::ServiceLog(payload) => {
                 payload.respond(from, node, config, &log_read_permits)
             }

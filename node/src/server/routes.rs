@@ -95,9 +95,11 @@ pub(super) fn all() -> ApiRouter {
         })
         .add(routes::fetch(), transfers::fetch)
         .add(routes::prefetch(), transfers::prefetch)
+        .add(routes::remove_release(), transfers::remove_release)
         .add(routes::queue(), rollouts::queue)
         .add(routes::release_servers(), transfers::servers)
         .add(routes::scrub(), transfers::scrub)
+        .add(routes::scrub_servers(), transfers::scrub_servers)
         .add(routes::audit(), async |State(node): NodeExtractor| {
             inspect(&node, |it, _| view::audit(it)).await
         })

@@ -14,6 +14,7 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::KnownVoters;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, BalancerStatus};
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::cluster::group::Ports;
@@ -110,7 +111,7 @@ fn node_without_the_release_knows_its_health_check_path() {
         origin: None,
         build: None,
         excluded_paths: Vec::new(),
-        is_plain: false,
+        source_kind: SourceKind::Project,
         known_releases: Vec::new(),
     };
     let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();

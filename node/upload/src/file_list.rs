@@ -44,6 +44,8 @@ enum UploadKind {
     Sources,
     /// A single file, which is the only entry of the list.
     File,
+    /// Directory that can only become a plain release.
+    Plain,
 }
 
 impl FileList {
@@ -73,7 +75,12 @@ impl FileList {
             (true, true) => (UploadKind::Sources, list_files(&Exclusions::default())?),
             (true, false) => {
                 let exclusions = Exclusions::load(root).map_err(CommandError::refused)?;
-                (UploadKind::Directory, list_files(&exclusions)?)
+                let kind = if source.source_kind.is_plain() {
+                    UploadKind::Plain
+                } else {
+                    UploadKind::Directory
+                };
+                (kind, list_files(&exclusions)?)
             }
         };
         if let Some(path) =
@@ -101,6 +108,7 @@ impl FileList {
         let mut source = ReleaseSource::in_checkout(checkout, path);
         (source.origin, source.version) = (self.origin, self.version);
         source.is_commit = self.kind == UploadKind::Sources;
+        source.source_kind = (self.kind == UploadKind::Plain).into();
         Ok(source)
     }
 

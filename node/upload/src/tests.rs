@@ -13,6 +13,7 @@ use baton_base::id::Sequence;
 use baton_host::store::{PackRequest, Store};
 use baton_mesh::compression::{Encoding, compress};
 use baton_mesh::trust::credential::Scope;
+use baton_release::header::SourceKind;
 use baton_source::ReleaseSource;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -136,7 +137,7 @@ impl Fixture {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
-            is_plain: false,
+            source_kind: SourceKind::Project,
             known_releases: Vec::new(),
         };
         let store = Store::open(&self.receiver.data_dir).unwrap();

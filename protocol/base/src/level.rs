@@ -62,10 +62,11 @@ impl Level {
 }
 
 /// What a mesh gains by the rise from [`Level::PREVIOUS`].
-pub const NEW_FEATURES: [&str; 3] = [
+pub const NEW_FEATURES: [&str; 4] = [
     "rollouts go on without a server that cannot write, and lost votes return",
     "a rollback past a task is judged, and a group can have --intended",
     "a removed server fails its health check, and a removed group's variables are kept",
+    "a group can have --keep N, --check and --owner, and keeps what was seeded ahead",
 ];
 
 impl Default for Level {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::header::Header;
+use crate::header::SourceKind;
 use crate::manifest::{ManifestEntry, UnverifiedManifest};
 use baton_base::id::{Sequence, ServiceName, Version};
 use baton_base::time::UnixTime;
@@ -32,7 +33,7 @@ impl From<HeaderV1> for Header {
             ready_path,
             is_grpc: false,
             has_once_worker: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

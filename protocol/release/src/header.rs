@@ -68,9 +68,37 @@ pub struct Header {
     /// Whether a worker runs on only one server of the group, which the leader chooses.
     #[serde(rename = "has_once", with = "Field::<6>")]
     pub has_once_worker: bool,
-    /// Whether the release is a file or a directory without a `baton.toml`.
-    #[serde(with = "Field::<7>")]
-    pub is_plain: bool,
+    #[serde(rename = "is_plain", with = "Field::<7>")]
+    pub source_kind: SourceKind,
+}
+
+/// What a release is made of. The log and the API have it as the flag `is_plain`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum SourceKind {
+    /// Files whose `baton.toml` says how they are run or served.
+    #[default]
+    Project,
+    /// A file, or a directory without a `baton.toml`, which a program of the admin's own reads.
+    Plain,
+}
+
+impl SourceKind {
+    pub fn is_plain(self) -> bool {
+        self == Self::Plain
+    }
+}
+
+impl From<bool> for SourceKind {
+    fn from(is_plain: bool) -> Self {
+        if is_plain { Self::Plain } else { Self::Project }
+    }
+}
+
+impl From<SourceKind> for bool {
+    fn from(kind: SourceKind) -> Self {
+        kind.is_plain()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

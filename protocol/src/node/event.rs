@@ -266,8 +266,10 @@ pub enum Operation {
     },
     /// Register a release of the store in the log. The release spreads in any case.
     Register { header: SignedHeader },
-    /// Let a group fetch a release before its first rollout.
-    Prefetch(baton_rollout::cluster::prefetch::PrefetchCommand),
+    /// Let a group fetch a release ahead of its rollout.
+    Prefetch(baton_rollout::cluster::prefetch::ReleaseCommand),
+    /// Delete a release that is out of service.
+    RemoveRelease(baton_rollout::cluster::prefetch::ReleaseCommand),
     /// Start a rollout.
     Deploy {
         group: GroupName,

@@ -96,6 +96,7 @@ impl Node {
         Ok(match operation {
             Operation::EditGroup(command) => *command,
             Operation::Prefetch(command) => ClusterCommand::Prefetch(command),
+            Operation::RemoveRelease(command) => ClusterCommand::RemoveRelease(command),
             Operation::SetGroup { group, change, person } => {
                 ClusterCommand::SetGroup { group, change, person }
             }

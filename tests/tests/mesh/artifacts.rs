@@ -1,6 +1,6 @@
 //! Plain files that are seeded from one node, and activated in stages.
 
-use std::io::Write as _;
+use std::io::{BufRead as _, Write as _};
 
 use baton_tests::binaries::run;
 use baton_tests::mesh::{TestMesh, wait};
@@ -204,4 +204,135 @@ fn rollback_command_and_button_finish_an_aborted_rollback() {
         0,
     );
     assert_eq!(shown(), "v1v1v1");
+}
+
+#[test]
+fn server_has_each_kept_release_once_and_a_seeded_one_until_it_is_removed() {
+    let mesh = start(1, "");
+    let copies = |expected: &str| {
+        let data_dir = mesh.data_dir(1).display();
+        let script = format!(
+            "find {data_dir} model-1 -type f -name model -printf '%i\\n' | sort -u | wc -l"
+        );
+        let count = || run(&mut mesh.shell(0, &script)).stdout;
+        wait(&format!("{expected} copies"), || (count().trim() == expected).then_some(()));
+    };
+    for version in ["v1", "v2", "v3"] {
+        deploy(&mesh, version, 0);
+    }
+    copies("2");
+
+    for version in ["next", "unwanted"] {
+        shell(
+            &mesh,
+            &format!(
+                "printf {version} >model; baton release seed model -g models --version {version} --wait"
+            ),
+            0,
+        );
+    }
+    deploy(&mesh, "hotfix", 0);
+    copies("4");
+    shell(&mesh, "baton release remove hotfix -g models", 2);
+    shell(&mesh, "baton release remove unwanted -g models; baton group set models --keep 1", 0);
+    shell(&mesh, "baton deploy next -g models", 0);
+    assert_eq!(shell(&mesh, "cat model-1/model", 0), "next");
+    copies("1");
+    let refusal = shell(&mesh, "baton rollback -g models --to v1", 2);
+    assert!(refusal.contains("no server has v1 any more"), "{refusal}");
+}
+
+#[test]
+fn failed_check_rolls_back_from_the_first_server_and_is_a_problem_later() {
+    // The consumer passes its first check of a bad model, as one that is still loading it does.
+    let check = "check = 'echo $BATON_NODE $BATON_VERSION >>LOG; test ! -e LOG-dead && \
+        { ! grep -q bad $BATON_DIRECTORY/model || test $(grep -c bad LOG) = 1; }'";
+    let mesh = start(2, check);
+    deploy(&mesh, "v1", 0);
+    let output = deploy(&mesh, "bad", 3);
+    assert!(output.contains("the check `echo"), "{output}");
+    assert_eq!(shell(&mesh, "cat model-?/model; grep bad log | sort -u | wc -l", 0), "v1v11\n");
+
+    shell(&mesh, "touch log-dead", 0);
+    wait("the problem", || {
+        mesh.cli(0, &["status"]).stdout.contains("the check `echo").then_some(())
+    });
+}
+
+#[test]
+fn scrub_repairs_the_file_that_programs_read_on_another_server() {
+    let mesh = start(2, "");
+    deploy(&mesh, "v1", 0);
+    let output = shell(&mesh, "printf v9 >model-2/model; baton release scrub -g models", 0);
+    assert!(output.contains("repaired: damage in"), "{output}");
+    assert_eq!(shell(&mesh, "cat model-?/model", 0), "v1v1");
+    wait("the edit is kept", || {
+        (run(&mut mesh.shell(0, "cat model-2.baton-data/edited-*/model")).stdout == "v9")
+            .then_some(())
+    });
+}
+
+#[test]
+fn only_the_owner_reads_the_files_whatever_their_modes_are() {
+    if !rustix::process::geteuid().is_root() {
+        return; // nobody else can give files away
+    }
+    let mesh = start(1, "owner = '1234'");
+    let script = "chmod a+x .; mkdir files; printf a >files/open; printf b >files/closed; chmod 600 files/closed
+        baton deploy ./files -g models >/dev/null; as() { setpriv --reuid $1 --regid $1 --clear-groups cat $2 $3; }
+        as 1234 model-1/open model-1/closed; ! as 1235 model-1/open 2>/dev/null";
+    assert!(shell(&mesh, script, 0).ends_with("ab"));
+    let stored = format!("stat -c %a {}/releases/models/*", mesh.data_dir(1).display());
+    assert_eq!(shell(&mesh, &stored, 0), "700\n");
+}
+
+/// Serves "weights" for so many requests, and returns the port and the requests. It cuts off its first response.
+fn start_flaky_file_server(count: usize) -> (u16, std::thread::JoinHandle<Vec<String>>) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let serve = move |(index, stream): (usize, std::io::Result<std::net::TcpStream>)| {
+        let mut stream = stream.unwrap();
+        let lines = std::io::BufReader::new(&stream).lines().map(Result::unwrap);
+        let request = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n");
+        let rest = match index {
+            0 => "200 OK\r\netag: \"a\"\r\ncontent-length: 7\r\n\r\nwei",
+            _ if request.contains("range: bytes=3-") => {
+                "206 Part\r\netag: \"a\"\r\ncontent-range: bytes 3-6/7\r\ncontent-length: 4\r\n\r\nghts"
+            }
+            _ => "200 OK\r\ncontent-length: 7\r\n\r\nweights",
+        };
+        write!(stream, "HTTP/1.1 {rest}").unwrap();
+        request
+    };
+    (
+        port,
+        std::thread::spawn(move || {
+            listener.incoming().take(count).enumerate().map(serve).collect()
+        }),
+    )
+}
+
+#[test]
+fn download_resumes_checks_its_sum_and_keeps_its_signature_secret() {
+    let (mesh, (port, server)) = (start(1, ""), start_flaky_file_server(3));
+    let deploy_url = |group: &str, content: &str, code| {
+        let url = format!("'http://127.0.0.1:{port}/a/model?signature=hunter2'");
+        let sum = format!("$(printf {content} | sha256sum | cut -c-64)");
+        shell(
+            &mesh,
+            &format!("no_proxy=127.0.0.1 baton deploy {url} -g {group} --sha256 {sum}"),
+            code,
+        )
+    };
+    let output = [
+        deploy_url("models", "weights", 0),
+        deploy_url("web", "weights", 2),
+        deploy_url("models", "other", 2),
+    ]
+    .concat();
+    assert!(output.contains("from 3 B on") && output.contains("has the SHA-256"), "{output}");
+    assert!(server.join().unwrap().iter().all(|request| request.contains("hunter2")));
+    assert_eq!(shell(&mesh, "cat model-1/model", 0), "weights");
+    assert!(!output.contains("hunter2"), "{output}");
+    shell(&mesh, &format!("! grep -rl -D skip hunter2 . {}", mesh.data_dir(0).display()), 0);
 }

@@ -20,6 +20,7 @@ use baton_protocol::wire::Message;
 use baton_release::header::Header;
 use baton_release::header::ReadHeader as _;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
 use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::signed_command::{CommandAuthor, CommandEnvelope, SignedCommand};
@@ -70,7 +71,7 @@ fn header(version: &str, sequence: u64) -> Header {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
-        is_plain: false,
+        source_kind: SourceKind::Project,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

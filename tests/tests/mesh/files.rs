@@ -152,7 +152,13 @@ fn status_reports_a_modified_file_until_it_is_restored() {
         &mesh,
         "mkdir site; printf sound >site/index.html; baton new site; sed -i '/^.ready/,$d' site/baton.toml
         baton group set site --allow-downtime; baton deploy ./site -g site
-        chmod u+w site-0/index.html; printf wrong >site-0/index.html; baton release scrub",
+        chmod u+w site-0/index.html; printf wrong >site-0/index.html",
+    );
+    // This starts a pass of the daily scrub, which repairs no edit.
+    let socket = mesh.data_dir(0).join("baton.sock");
+    shell(
+        &mesh,
+        &format!("curl -fsX POST --unix-socket {} http://baton/v1/scrub", socket.display()),
     );
     let is_named = |mesh: &TestMesh, command: &str| {
         mesh.cli(0, &[command]).stdout.contains("site-0/index.html differs from its release")

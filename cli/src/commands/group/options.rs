@@ -2,6 +2,7 @@
 //! ([`GroupDocument`]).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
@@ -11,13 +12,14 @@ use baton_rollout::cluster::document::activation::{Activation, normalize_directo
 use baton_rollout::cluster::document::values::{
     ByteSize, ConfigDuration, ConfigValue, normalize_persist_path,
 };
+use baton_rollout::cluster::prefetch::KEEP_MAX;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::external_balancer::IpNetwork;
 
 use super::builder::NO_BUILDER;
 use crate::options::domain::{DomainOptions, ListMerge};
 use crate::options::external_balancer::ExternalBalancerOptions;
-use crate::options::value::parse_item;
+use crate::options::value::{parse_duration, parse_item};
 use crate::provision::servers;
 use crate::ssh::parse_destination;
 
@@ -40,6 +42,16 @@ pub struct DocumentOptions {
     /// Shell command that each server runs as root after each switch of that directory, or none. It gets BATON_VERSION and BATON_DIRECTORY. If it fails, the group rolls back.
     #[arg(long, value_name = "COMMAND", value_parser = parse_or_none::<String>)]
     activate: Option<OrNone<String>>,
+    /// URL, or shell command for root, that tells each second whether the program works with these files, or none. If it fails in a rollout, the group rolls back.
+    #[arg(long, value_name = "URL|COMMAND", value_parser = parse_or_none::<String>)]
+    check: Option<OrNone<String>>,
+    /// Name or number of the only user who may read these files, or none.
+    #[arg(long, value_name = "USER", value_parser = parse_or_none::<String>)]
+    owner: Option<OrNone<String>>,
+    /// A number: how many releases each server keeps, with the current one [default: 2 plain releases, or 6 others].
+    /// A time: how long blue keeps running after the switch to green, for a rollback within seconds.
+    #[arg(long, value_name = "NUMBER|TIME", value_parser = parse_keep)]
+    keep: Option<Keep>,
     /// Server that builds the releases, so that those with users need not: one of the mesh, USER@HOST of a new one, or none. It gets the variables of builds, and a key that deploys to this group.
     #[arg(long, value_name = "SERVER", value_parser = parse_destination)]
     pub builder: Option<String>,
@@ -154,16 +166,21 @@ impl DocumentOptions {
             || self.site.files.lines.is_given()
     }
 
-    /// Whether `--directory` or `--activate` was given.
+    /// Whether `--directory`, `--activate`, `--check` or `--owner` was given.
     pub fn has_activation(&self) -> bool {
-        self.directory.is_some() || self.activate.is_some()
+        self.directory.is_some()
+            || self.activate.is_some()
+            || self.check.is_some()
+            || self.owner.is_some()
     }
 
-    /// Returns the values of `--directory` and `--activate`.
+    /// Returns the values of these options.
     pub fn activation(&self) -> Activation {
         Activation {
             directory: self.directory.as_deref().map(normalize_directory),
             command: self.activate.as_ref().and_then(|command| command.0.clone()),
+            check: self.check.as_ref().and_then(|check| check.0.clone()),
+            owner: self.owner.as_ref().and_then(|owner| owner.0.clone()),
         }
     }
 
@@ -199,10 +216,18 @@ impl DocumentOptions {
                 .map_err(CommandError::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
-        let Activation { directory, command } = self.activation();
-        document.directory = directory.or(document.directory.take());
-        if self.activate.is_some() {
-            document.activate = command;
+        match self.keep {
+            Some(Keep::Releases(count)) => document.policy.keep_releases = Some(count),
+            Some(Keep::Blue(time)) => document.policy.keep = ConfigDuration(time),
+            None => {}
+        }
+        document.directory = self.activation().directory.or(document.directory.take());
+        for (option, key) in [
+            (&self.activate, &mut document.activate),
+            (&self.check, &mut document.check),
+            (&self.owner, &mut document.owner),
+        ] {
+            option.iter().for_each(|value| key.clone_from(&value.0));
         }
         let external_balancer =
             self.external_balancer.apply_to(document.external_balancer().as_ref())?;
@@ -243,6 +268,29 @@ impl DocumentOptions {
         site.cdn.retain(|_| self.cdn.is_empty());
         site.cdn.extend(self.cdn.iter().flatten().cloned());
         Ok(())
+    }
+}
+
+/// Value of `--keep`.
+#[derive(Clone, Copy, Debug)]
+enum Keep {
+    Releases(u8),
+    Blue(Duration),
+}
+
+/// Parses `--keep`. A time has a unit, except 0, which is no number of releases.
+fn parse_keep(text: &str) -> Result<Keep, String> {
+    match text.trim().parse::<u64>() {
+        Ok(count @ 1..) => u8::try_from(count)
+            .ok()
+            .filter(|it| *it <= KEEP_MAX)
+            .map(Keep::Releases)
+            .ok_or_else(|| {
+                format!(
+                    "a group keeps 1 to {KEEP_MAX} releases. For a time, add a unit, as in {count}s"
+                )
+            }),
+        _ => parse_duration(text).map(Keep::Blue),
     }
 }
 

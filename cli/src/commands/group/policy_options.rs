@@ -41,9 +41,6 @@ pub struct PolicyOptions {
     /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
     #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>, help_heading = "Strategy")]
     gates: Option<Vec<GateName>>,
-    /// How long blue keeps running after the switch to green, for a rollback within seconds.
-    #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
-    keep: Option<Duration>,
     /// How a rollout reacts when a server or a gate fails.
     #[arg(long, ignore_case = true, value_parser = enum_parser::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
     on_failure: Option<OnFailure>,
@@ -93,7 +90,6 @@ impl PolicyOptions {
             strategy: self.strategy.unwrap_or(table.strategy),
             stages: stages.unwrap_or(table.stages),
             soak: self.soak.map_or(table.soak, ConfigDuration),
-            keep: self.keep.map_or(table.keep, ConfigDuration),
             gates: self.gates.clone().map_or(table.gates, normalize_gates),
             on_failure: self.on_failure.unwrap_or(table.on_failure),
             freeze: self.freeze.as_deref().map_or(Ok(table.freeze), parse_windows)?,
@@ -105,6 +101,7 @@ impl PolicyOptions {
             zones: self.zones.unwrap_or(table.zones),
             allow_half: self.allow_half.unwrap_or(table.allow_half),
             allow_downtime: self.allow_downtime.unwrap_or(table.allow_downtime),
+            ..table
         })
     }
 }

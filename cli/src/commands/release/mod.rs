@@ -1,6 +1,7 @@
-//! `baton release`: lists, makes, fetches and repairs releases.
+//! `baton release`: lists, makes, fetches, repairs and removes releases.
 
 pub mod get;
+pub mod remove;
 pub mod scrub;
 pub mod seed;
 pub mod sign;
@@ -24,6 +25,7 @@ pub enum ReleaseSubcommand {
     Sign(sign::Arguments),
     Get(get::Arguments),
     Scrub(scrub::Arguments),
+    Remove(remove::Arguments),
 }
 
 pub async fn run(globals: &GlobalOptions, command: ReleaseSubcommand) -> CommandResult {
@@ -33,6 +35,7 @@ pub async fn run(globals: &GlobalOptions, command: ReleaseSubcommand) -> Command
         ReleaseSubcommand::Sign(arguments) => sign::run(globals, arguments).await,
         ReleaseSubcommand::Get(arguments) => get::run(globals, arguments).await,
         ReleaseSubcommand::Scrub(arguments) => scrub::run(globals, arguments).await,
+        ReleaseSubcommand::Remove(arguments) => remove::run(globals, arguments).await,
     }
 }
 

@@ -14,6 +14,7 @@ use baton_source::definition::service_of;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
+use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::source::{AssetArguments, ImageArguments};
@@ -31,7 +32,7 @@ use crate::transfer;
 ///   baton release seed model.safetensors -g models --version v2 --wait
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory or file to release, file of `baton release sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
+    /// Directory, file or URL of a file to release, file of `baton release sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
     #[arg(
         required = false,
         required_unless_present = "image",
@@ -72,16 +73,30 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let source = match transfer::uploaded_source(globals)? {
         Some(source) => source,
         None => {
-            let files = FileInput::parse(&source, asset, image, false)?;
-            if let Some(laptop) = &globals.laptop {
-                let (source, mut server) =
-                    (files.for_upload(&context, version.as_ref()).await?, laptop.connect()?);
+            let files = FileInput::parse(&relay::whole_source(&source)?, asset, image, false)?;
+            if let Some(url) = files.url() {
+                if let Some(laptop) = &globals.laptop {
+                    return RelayedCommand::for_download(url)?.run(&laptop.connect()?).await;
+                }
+                let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
+                plain::check_url(&context, &plan::fetch(&context.client, &name, None).await?)?;
+            } else if let Some(laptop) = &globals.laptop {
+                let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
+                let (source, mut server) = (
+                    files.for_upload(&context, version.as_ref(), takes_plain).await?,
+                    laptop.connect()?,
+                );
                 let other_servers = laptop.other_publishers(&server);
                 return transfer::upload(globals, &mut server, other_servers, source)?
                     .run(&server)
                     .await;
             }
-            let source = files.fetch(&context, None).await?;
+            let takes_plain = async {
+                let name = group.clone().resolve_for(&context.client, service.as_ref()).await;
+                let Ok(name) = name else { return false };
+                plain::is_taken_by(&context, &name).await
+            };
+            let source = files.fetch(&context, None, takes_plain).await?;
             source.check(&context, version.as_ref())?;
             source.without_ignored(&context)?
         }
@@ -106,6 +121,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     };
     let started_at = Instant::now();
     let release = &seeding::seed(&context, &source, service, version).await?;
+    let source_kind = source.source_kind;
     drop(source);
     if let Some(blocker) = &release.obstacle {
         show(globals.output, release, seeding::describe);
@@ -119,7 +135,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         is_named || view.service.as_ref().is_none_or(|it| *it == release.service)
     };
     let group = group.as_ref().map(|(view, _)| view).filter(is_meant);
-    let spread = ReleaseSpread { context: &context, release, group, started_at };
+    let spread = ReleaseSpread { context: &context, release, group, source_kind, started_at };
     let (servers, error) = match spread.start().await? {
         Ok(servers) if wait => spread.wait(servers, timeout).await,
         Ok(servers) => (

@@ -7,6 +7,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::view::format_bytes;
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::signed::{NewRelease, SignedRelease, signer};
+use baton_release::header::SourceKind;
 use baton_source::ReleaseSource;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
@@ -73,7 +74,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let source = source.without_ignored(&context)?;
     source.warn_about_macos_files(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
-    let new_release = NewRelease { directory, service, version, origin, is_plain: false };
+    let new_release =
+        NewRelease { directory, service, version, origin, source_kind: SourceKind::Project };
     let release = SignedRelease::make(&signer, new_release)?;
     let header = &release.header;
     let name = format!("{}-{}.release", header.service, header.version);

@@ -17,6 +17,7 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::{
     ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutDirection, RolloutVerdict,
@@ -107,7 +108,7 @@ pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

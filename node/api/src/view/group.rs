@@ -253,7 +253,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
     let view = |(group_name, group): (&GroupName, &Group)| {
         let (limit, counted_members) = (group.planned_limit(), group.counted_members().count());
         let stable_release = group.stable.and_then(|release| cluster.releases().get(&release));
-        let is_plain = stable_release.is_some_and(|release| release.header.is_plain);
+        let is_plain = stable_release.is_some_and(|release| release.header.source_kind.is_plain());
         let is_awaiting_files = stable_release.is_none() && group.has_activation();
         let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
         let outdated = group.members.iter().filter_map(|(node, member)| {

@@ -41,6 +41,18 @@ pub struct ReleaseView {
     pub runtimes: BTreeMap<String, String>,
 }
 
+/// State of `baton release scrub` on one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ServerScrub {
+    /// Name of the server.
+    pub server: String,
+    /// Whether the server is still reading files.
+    pub is_running: bool,
+    /// Its releases, or none if it has not answered. A `damage` is repaired if the release is `staged`.
+    pub releases: Option<Vec<ReleaseTransferView>>,
+}
+
 /// Transfer progress of one release on this node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -1,4 +1,4 @@
-//! Writes a group's `directory` and `activate` into the text of `node.toml`.
+//! Writes a group's `directory`, `activate`, `check` and `owner` into the text of `node.toml`.
 //!
 //! Each written value gets a comment with its hash. A value without that comment is the server's
 //! own: it overrides that of the group, and baton neither changes nor deletes it.
@@ -54,8 +54,11 @@ mod tests {
     use super::*;
 
     fn write(text: &str, command: Option<&str>) -> String {
-        let activation =
-            Activation { directory: Some("/srv/model".into()), command: command.map(Into::into) };
+        let activation = Activation {
+            directory: Some("/srv/model".into()),
+            command: command.map(Into::into),
+            ..Default::default()
+        };
         with_activation(text, &"models".parse().unwrap(), &activation).unwrap()
     }
 

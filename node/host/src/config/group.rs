@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
+use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::slot::{SideBySide, Slot};
 use serde::{Deserialize, Deserializer};
 
@@ -45,6 +46,10 @@ pub struct GroupConfig {
     pub reload: Vec<String>,
     /// Shell command that runs after a release of files has been switched.
     pub activate: Option<String>,
+    /// URL or shell command that tells whether the program works with those files.
+    pub check: Option<String>,
+    /// Name or number of the only user who may read those files.
+    pub owner: Option<String>,
     /// The kind of site that baton has set up to serve the group's files.
     pub site: Option<SiteKind>,
     /// Whether the admin chose the directory. In that case only `node.toml` can set the `persist`
@@ -71,6 +76,21 @@ pub struct SecondSlot {
 }
 
 impl GroupConfig {
+    /// Returns the values that a group's document can give to this server.
+    pub fn activation(&self) -> Activation {
+        Activation {
+            directory: self.has_custom_directory.then(|| self.unit.directory.display().to_string()),
+            command: self.activate.clone(),
+            check: self.check.clone(),
+            owner: self.owner.clone(),
+        }
+    }
+
+    /// Returns whether baton knows of a program that reads the files, so that a switch may take it down.
+    pub fn has_consumer(&self) -> bool {
+        self.activate.is_some() || self.check.is_some()
+    }
+
     /// Whether the settings work only where systemd runs the services.
     pub fn needs_systemd(&self) -> bool {
         self.unit.needs_systemd()
@@ -173,6 +193,10 @@ pub(super) struct RawGroupConfig {
     pub(super) reload: Vec<String>,
     #[serde(deserialize_with = "values::activate")]
     pub(super) activate: Option<String>,
+    #[serde(deserialize_with = "values::check")]
+    pub(super) check: Option<String>,
+    #[serde(deserialize_with = "values::owner")]
+    pub(super) owner: Option<String>,
     #[serde(deserialize_with = "values::site")]
     pub(super) site: Option<SiteKind>,
     #[serde(deserialize_with = "values::user")]
@@ -235,10 +259,12 @@ impl RawGroupConfig {
                 "a site has no process of its own: remove site, or unit, container and second_port",
             );
         }
-        if self.activate.is_some()
+        if [&self.activate, &self.check, &self.owner].iter().any(|value| value.is_some())
             && (self.directory.is_none() || !self.units.is_empty() || self.container.is_some())
         {
-            return Err("activate is for files: it needs a directory, and no unit or container");
+            return Err(
+                "activate, check and owner are for files: each needs a directory, and no unit or container",
+            );
         }
         match (self.units.first(), &self.directory, &self.user) {
             (Some(service_unit), ..) if self.units.iter().skip(1).any(|it| it == service_unit) => {
@@ -360,6 +386,8 @@ impl RawGroupConfig {
             container: self.container,
             reload: self.reload,
             activate: self.activate,
+            check: self.check,
+            owner: self.owner,
             site: self.site,
             has_custom_directory,
         }

@@ -48,6 +48,8 @@ pub struct HooksConfig {
     pub timeout: Duration,
     /// Timeout of the activation command. The key `timeout` sets both.
     pub activation_timeout: Duration,
+    /// The `timeout` that `node.toml` names, if it does.
+    pub explicit_timeout: Option<Duration>,
 }
 
 /// The keys of `[groups.NAME.hooks]` as written.
@@ -78,6 +80,7 @@ impl From<RawHooks> for HooksConfig {
                 .collect_map(),
             timeout: raw.timeout.unwrap_or(DEFAULT_TIMEOUT),
             activation_timeout: raw.timeout.unwrap_or(DEFAULT_ACTIVATION_TIMEOUT),
+            explicit_timeout: raw.timeout,
         }
     }
 }

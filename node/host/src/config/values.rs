@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use baton_files::engine::ContainerEngine;
+use baton_rollout::cluster::document::activation;
 use baton_rollout::monitor::event::EventKind;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -164,6 +165,8 @@ deserializers! {
     directory -> PathBuf = Text(unit::parse_directory);
     user -> String = Text(unit::parse_user);
     activate -> String = Text(group::parse_activate);
+    check -> String = Text(activation::parse_check);
+    owner -> String = Text(activation::parse_owner);
     port_owner -> String = Text(group::parse_port_owner);
     site -> SiteKind = Text(str::parse);
     engine -> ContainerEngine = Text(str::parse);

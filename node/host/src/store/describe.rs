@@ -80,8 +80,11 @@ pub(super) fn find_service(
     request: &PackRequest,
     source: &Path,
 ) -> Result<(ServiceName, ServiceFile), StoreError> {
-    let service_file =
-        if request.is_plain { ServiceFile::for_plain_files() } else { load_service_file(source)? };
+    let service_file = if request.source_kind.is_plain() {
+        ServiceFile::for_plain_files()
+    } else {
+        load_service_file(source)?
+    };
     let service = request.service.clone().or_else(|| service_file.service.clone());
     Ok((service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?, service_file))
 }
@@ -119,7 +122,7 @@ pub(super) fn describe(
             .unwrap_or_default(),
         blocked_paths: manifest.service().map(|spec| spec.site.closed.clone()).unwrap_or_default(),
         has_once_worker: manifest.service().is_some_and(|spec| !spec.once_workers.is_empty()),
-        is_plain: request.is_plain,
+        source_kind: request.source_kind,
         has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
         tasks: manifest.service().map(ServiceSpec::task_summaries).unwrap_or_default(),
         origin: request.origin.clone(),

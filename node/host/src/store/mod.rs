@@ -93,7 +93,7 @@ const CACHED_TREES_MAX: usize = 4;
 pub struct Store {
     layout: Layout,
     files: FileCache,
-    hashes: HashCache,
+    hashes: Arc<HashCache>,
     portions: portions::Portions,
     state: Mutex<State>,
     /// Blocks readers while a release's directory is moved to `releases/`.
@@ -167,7 +167,7 @@ impl Store {
         let staged = scan_staged(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
         let (files, portions, move_lock, purge_lock, mirror_lock) = Default::default();
-        let hashes = HashCache::for_directory(&layout.releases());
+        let hashes = HashCache::for_directory(&layout.releases()).into();
         let store = Self {
             layout,
             files,
@@ -186,6 +186,12 @@ impl Store {
     /// Returns the data directory.
     pub fn root(&self) -> &Path {
         &self.layout.root
+    }
+
+    /// Returns the hashes of the stored files. Whoever links or unlinks such a file does so through
+    /// this cache, or the store reads the file again.
+    pub fn hashes(&self) -> &Arc<HashCache> {
+        &self.hashes
     }
 
     /// Returns all staged releases, sorted by service and sequence.
@@ -258,7 +264,8 @@ impl Store {
         service_releases.map(|staged| self.staged_tree(staged.id)).find_map(Result::ok)
     }
 
-    fn is_usable(&self, release: ReleaseId) -> bool {
+    /// Returns whether the release is staged, and not known to be damaged.
+    pub fn is_usable(&self, release: ReleaseId) -> bool {
         self.state().is_usable(release)
     }
 

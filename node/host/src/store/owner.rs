@@ -36,7 +36,7 @@ impl Store {
         if restricted_entries.peek().is_none() {
             return Ok(());
         }
-        let user = user::id(user).at("find the owner for", &tree)?;
+        let user = user::id_or_number(user).at("find the owner for", &tree)?;
         let mut has_directory = false;
         for entry in restricted_entries {
             let path = path_in_tree(&tree, &entry.path);

@@ -16,6 +16,7 @@ use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
 use baton_release::build::BuildRecord;
 use baton_release::header::Header;
 use baton_release::header::ReadHeader as _;
+use baton_release::header::SourceKind;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_release::origin::Origin;
 
@@ -49,8 +50,7 @@ pub struct PackRequest {
     pub origin: Option<Origin>,
     /// Inputs of the build that has made the directory, if any.
     pub build: Option<BuildRecord>,
-    /// Whether the directory has no `baton.toml`, and is released as plain files.
-    pub is_plain: bool,
+    pub source_kind: SourceKind,
     /// Paths below the directory that are left out.
     pub excluded_paths: Vec<PathBuf>,
     /// Releases that the mesh knows, whether or not they are on this host. Their versions are

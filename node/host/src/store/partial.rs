@@ -398,6 +398,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use baton_base::id::Sequence;
+    use baton_release::header::SourceKind;
 
     use super::*;
     use crate::store::PackRequest;
@@ -416,7 +417,7 @@ mod tests {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
-            is_plain: false,
+            source_kind: SourceKind::Project,
             known_releases: Vec::new(),
         };
         let packed = store.pack(&request, &|_| {}).unwrap();

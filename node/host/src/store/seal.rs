@@ -67,7 +67,8 @@ impl Store {
         has_final_mode: &[bool],
     ) -> Result<(), StoreError> {
         finalize_tree(&dir.join(TREE), manifest, has_final_mode)?;
-        disk::set_mode(dir, ROOT_DIR_MODE)?;
+        // Programs read a plain release in the group's directory, which decides who may.
+        disk::set_mode(dir, if header.source_kind.is_plain() { 0o700 } else { ROOT_DIR_MODE })?;
         disk::sync_dir(dir)?;
         let release_dir = self.layout.release(&header.service, release);
         if let Some(service) = release_dir.parent() {

@@ -9,6 +9,7 @@ use std::path::Path;
 use baton_files::error::SourceError;
 use baton_mesh::chunker::ChunkParams;
 use baton_mesh::signed_header::SignedHeader;
+use baton_release::header::SourceKind;
 use baton_release::manifest::{EntryKind, ManifestEntry, ManifestError};
 use tempfile::TempDir;
 
@@ -83,7 +84,7 @@ pub(super) fn request(source: &Path, version: &str, sequence: u64) -> PackReques
         origin: None,
         build: None,
         excluded_paths: Vec::new(),
-        is_plain: false,
+        source_kind: SourceKind::Project,
         known_releases: Vec::new(),
     }
 }

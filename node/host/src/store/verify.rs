@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use baton_files::error::StoreError;
+use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 use baton_mesh::chunk::ChunkRef;
 use baton_release::dedup;
@@ -17,6 +18,9 @@ use super::owner::is_restricted;
 use super::{Store, disk};
 use crate::acl;
 use crate::dir_handle::DirHandle;
+
+/// Chunks of a large file that one thread verifies in a row.
+const SEGMENT_CHUNKS: usize = if cfg!(test) { 4 } else { 1024 };
 
 impl Store {
     /// Returns whether the entry in `tree` is readable and matches the manifest.
@@ -51,7 +55,7 @@ impl Store {
         let is_cached = || {
             scope == CheckScope::Unverified && self.hashes.get(stat.into()) == Some(digest(chunks))
         };
-        let read = || read_digest(&tree.open_file(&entry.path)?, chunks, |_| {});
+        let read = || read_digest_in_parallel(&tree.open_file(&entry.path)?, chunks);
         FileType::from_raw_mode(stat.st_mode).is_file()
             && i128::from(stat.st_size) == i128::from(*size)
             && (has_mode(mode) || has_acl())
@@ -100,19 +104,39 @@ pub fn digest(chunks: &[ChunkRef]) -> blake3::Hash {
 pub fn read_digest(
     file: &File,
     chunks: &[ChunkRef],
-    mut on_chunk: impl FnMut(&[u8]),
+    on_chunk: impl FnMut(&[u8]),
 ) -> io::Result<blake3::Hash> {
+    verify_range(file, 0, chunks, on_chunk).map(|()| digest(chunks))
+}
+
+/// Like [`read_digest`]. One thread hashes more slowly than a fast disk reads.
+fn read_digest_in_parallel(file: &File, chunks: &[ChunkRef]) -> io::Result<blake3::Hash> {
+    if chunks.len() <= SEGMENT_CHUNKS {
+        return read_digest(file, chunks, |_| {});
+    }
+    let offsets = dedup::offsets(chunks).map(|(offset, _)| offset).step_by(SEGMENT_CHUNKS);
+    let segments = Vec::from_iter(offsets.zip(chunks.chunks(SEGMENT_CHUNKS)));
+    parallel::map_items(&segments, |(start, segment)| verify_range(file, *start, segment, |_| {}))?;
+    Ok(digest(chunks))
+}
+
+fn verify_range(
+    file: &File,
+    start: u64,
+    chunks: &[ChunkRef],
+    mut on_chunk: impl FnMut(&[u8]),
+) -> io::Result<()> {
     // `Vec::resize` would write its zeros one by one, at this crate's level of optimization.
     let mut buffer = vec![0; chunks.iter().map(|chunk| chunk.len as usize).max().unwrap_or(0)];
     for (offset, chunk) in dedup::offsets(chunks) {
         let (bytes, _) = buffer.split_at_mut(chunk.len as usize);
-        file.read_exact_at(bytes, offset)?;
+        file.read_exact_at(bytes, start + offset)?;
         on_chunk(bytes);
         if !chunk.matches(bytes) {
             return Err(io::ErrorKind::InvalidData.into());
         }
     }
-    Ok(digest(chunks))
+    Ok(())
 }
 
 /// Returns the offsets at which a file already has the correct chunk.

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use baton_api::wait::{Unmet, require, wait_until};
 use baton_base::id::{GroupName, ReleaseId};
+use baton_release::header::SourceKind;
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::cluster::group::MemberState;
 use unadopt::clean_up;
@@ -267,7 +268,7 @@ impl Adoption<'_> {
             origin: None,
             build: None,
             job: None,
-            is_plain: false,
+            source_kind: SourceKind::Project,
         };
         let seeded = client.seed(&seed_request).await?;
         if let Some(reason) = seeded.obstacle {

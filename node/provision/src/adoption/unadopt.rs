@@ -42,7 +42,7 @@ pub async fn run(
     let current_path = current_link(&config.data_dir, group);
     let shows_files = |settings: &&GroupConfig| {
         let is_link =
-            GroupDirectory::new(&settings.unit.directory, &settings.unit.persist).is_link();
+            GroupDirectory::new(&settings.unit.directory, &settings.unit.persist).shows_files();
         !settings.unit.is_adopted()
             && current_path.exists()
             && (is_link || UnadoptMarker::exists(&state_dir))

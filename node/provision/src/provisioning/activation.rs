@@ -1,11 +1,11 @@
-//! Plans a group's `directory` and `activate` in this server's `node.toml`.
+//! Plans a group's `directory`, `activate`, `check` and `owner` in this server's `node.toml`.
 
 use std::path::Path;
 
 use baton_base::id::GroupName;
 use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::{Config, GroupConfig};
-use baton_rollout::cluster::document::activation::Activation;
+use baton_rollout::cluster::document::activation::{Activation, is_url};
 use baton_service::directory::GroupDirectory;
 
 use super::machine::{EntryKind, Machine};
@@ -19,13 +19,6 @@ pub(super) struct ActivationChange {
     pub(super) notes: Vec<String>,
 }
 
-fn values_of(settings: Option<&GroupConfig>) -> Activation {
-    let directory = settings
-        .filter(|it| it.has_custom_directory)
-        .map(|it| it.unit.directory.display().to_string());
-    Activation { directory, command: settings.and_then(|it| it.activate.clone()) }
-}
-
 impl ActivationChange {
     /// Compares the configurations before and after `desired` was written into `node.toml`.
     pub(super) fn new(
@@ -34,10 +27,14 @@ impl ActivationChange {
         desired: &Activation,
         configs: [&Config; 2],
     ) -> Result<Self, String> {
-        let [before, after] = configs.map(|config| values_of(config.groups.get(group)));
+        let [before, after] = configs.map(|config| {
+            config.groups.get(group).map(GroupConfig::activation).unwrap_or_default()
+        });
         let new_values = Activation {
             directory: after.directory.clone().filter(|_| after.directory != before.directory),
             command: after.command.clone().filter(|_| after.command != before.command),
+            check: after.check.clone().filter(|_| after.check != before.check),
+            owner: after.owner.clone().filter(|_| after.owner != before.owner),
         };
         let own_values = after
             .values()
@@ -80,11 +77,21 @@ impl ActivationChange {
             }
         }
         let directory = after.directory.as_deref().unwrap_or_default();
-        let description = (before != after).then(|| match &after.command {
-            Some(command) => {
-                format!("own {directory}, and run `{command}` as root after each switch")
-            }
-            None => format!("own {directory}, and run no command after a switch"),
+        let description = (before != after).then(|| {
+            let command = match &after.command {
+                Some(command) => format!("run `{command}` as root after each switch"),
+                None => "run no command after a switch".to_owned(),
+            };
+            let owner = after
+                .owner
+                .as_ref()
+                .map(|owner| format!(" for the user {owner}"))
+                .unwrap_or_default();
+            let check = after.check.as_deref().map(|check| match is_url(check) {
+                true => format!(", and request {check} each second"),
+                false => format!(", and run `{check}` as root each second"),
+            });
+            format!("own {directory}{owner}, and {command}{}", check.unwrap_or_default())
         });
         Ok(Self { new_values, description, notes })
     }

@@ -122,6 +122,8 @@ impl GroupBlueprint {
             activation: (role.serves && settings.directory.is_some()).then(|| Activation {
                 directory: settings.directory.clone(),
                 command: settings.activate.clone(),
+                check: settings.check.clone(),
+                owner: settings.owner.clone(),
             }),
             kind: settings.kind.filter(|_| role.serves || role.builds),
             template: self.template.clone().filter(|_| role.serves),

@@ -81,7 +81,7 @@ impl GroupDirectory {
     }
 
     /// Exchanges each link in `dir` with the entry of its name in `plain_dir`.
-    fn exchange_links(&self, dir: &DirHandle, plain_dir: &DirHandle) -> io::Result<()> {
+    pub(super) fn exchange_links(&self, dir: &DirHandle, plain_dir: &DirHandle) -> io::Result<()> {
         for name in dir.names()? {
             let (entry_path, file) = (dir.join(&name), plain_dir.join(&name));
             if !self.is_view_link(&entry_path) {

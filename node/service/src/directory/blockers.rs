@@ -9,6 +9,7 @@ use baton_base::id::ReleaseId;
 use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
 use super::locked::LockedDirectory;
+use super::stable::INNER_VIEWS;
 use super::{GroupDirectory, LinkMode, NEW, fs_step};
 
 impl GroupDirectory {
@@ -22,19 +23,56 @@ impl GroupDirectory {
         if self.is_serving(release) {
             return Ok(());
         }
+        if link_mode == LinkMode::Stable {
+            return self.check_stable(tree);
+        } else if self.is_stable() {
+            return Ok(());
+        }
         let locked = self.lock()?;
         locked.repair()?;
         locked.check_switch(tree, link_mode)
+    }
+
+    /// Takes no lock, which would create the views of a layout that the directory may not get.
+    fn check_stable(&self, tree: &Path) -> io::Result<()> {
+        if tree.join(INNER_VIEWS).symlink_metadata().is_ok() {
+            return Err(io::Error::other(format!(
+                "the release has an entry {INNER_VIEWS}, and baton needs that name. To deploy what a group's directory shows, name \
+                 its {INNER_VIEWS}/current"
+            )));
+        }
+        match DirHandle::open_checked(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            dir => self.reject_unpersisted_mount(&dir?.mount_points()?),
+        }
+    }
+
+    fn reject_unpersisted_mount(&self, mounts: &[PathBuf]) -> io::Result<()> {
+        let is_persisted = |mount: &Path| self.persist.iter().any(|path| mount.starts_with(path));
+        self.reject_mount(
+            mounts.iter().find(|mount| !is_persisted(mount) && **mount != Path::new("")),
+        )
+    }
+
+    fn reject_mount(&self, mount: Option<&PathBuf>) -> io::Result<()> {
+        let Some(mount) = mount else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "the switch would hide what is mounted at {}. Unmount it, add that path to `persist` in node.toml, and mount it again after the next deployment",
+            self.path.join(mount).display()
+        )))
     }
 }
 
 impl LockedDirectory<'_> {
     pub(super) fn check_switch(&self, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
+        if link_mode == LinkMode::Stable {
+            return self.directory.check_stable(tree);
+        }
         if let Some(view) = self.current() {
             // `LockedDirectory::open` would also reject a mount on the view itself, but with a less
             // helpful message.
             let view = DirHandle::open(&self.views.join(view.name()))?;
-            self.reject_mount(view.mount_points()?.first())?;
+            self.directory.reject_mount(view.mount_points()?.first())?;
         }
         if self.directory.is_link() {
             return Ok(());
@@ -44,7 +82,7 @@ impl LockedDirectory<'_> {
         let is_separate_mount = !local_dir.is_on_same_mount(&self.views)?;
         if link_mode == LinkMode::Entries {
             let displaced_paths = self.conflicting_entries(&local_dir, Path::new(""), tree)?;
-            self.reject_mount(mounts.iter().find(|mount| {
+            self.directory.reject_mount(mounts.iter().find(|mount| {
                 displaced_paths.iter().any(|displaced_path| mount.starts_with(displaced_path))
             }))?;
             return match displaced_paths.first().filter(|_| is_separate_mount) {
@@ -60,21 +98,8 @@ impl LockedDirectory<'_> {
                 "is a mount point, and cannot become a link. Name a directory below it in node.toml",
             ));
         }
-        let is_persisted = |mount: &Path| {
-            self.directory.persist.iter().any(|persisted_path| mount.starts_with(persisted_path))
-        };
-        self.reject_mount(
-            mounts.iter().find(|mount| !is_persisted(mount) && **mount != Path::new("")),
-        )?;
+        self.directory.reject_unpersisted_mount(&mounts)?;
         self.check_exchange()
-    }
-
-    fn reject_mount(&self, mount: Option<&PathBuf>) -> io::Result<()> {
-        let Some(mount) = mount else { return Ok(()) };
-        Err(io::Error::other(format!(
-            "the switch would hide what is mounted at {}. Unmount it, add that path to `persist` in node.toml, and mount it again after the next deployment",
-            self.directory.path.join(mount).display()
-        )))
     }
 
     /// Fails if the file system cannot atomically exchange the directory with a symlink.

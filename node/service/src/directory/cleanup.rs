@@ -2,6 +2,7 @@
 //! wrote into them, and then deletes the oldest views. A view's record lists the entries that baton
 //! put there.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::fs::Metadata;
 use std::io;
@@ -11,18 +12,21 @@ use std::time::Duration;
 
 use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
+use super::in_use::UseKind;
 use super::locked::{LOCK, LockedDirectory, NEW_RECORD, Priority, View};
-use super::record::{EntryContent, ViewRecord, read_uncached, record_key, walk};
+use super::record::{ContentHasher, EntryContent, ViewRecord, read_content, record_key, walk};
 use super::switch::{LINKING_MARKER, VIEWS_KEPT};
 use super::user_data::{ArchiveKind, is_same_file};
+use super::view::copy_with_metadata;
 use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, database, fs_step};
+use baton_base::backoff::Backoff;
 use baton_host::nginx::site_rules::PREVIOUS_VIEW_LINK;
 use baton_host::store::sibling_tree;
 
-/// Delay before each attempt to delete old views, so that other work can take the lock, and the
-/// number of attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-const TRIES_MAX: usize = 100;
+/// Delays before the attempts to delete old views, while other work has the lock or a process uses a view.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+
+const ALL_USES: [UseKind; 3] = [UseKind::Mount, UseKind::WorkingDirectory, UseKind::File];
 
 /// When the cleanup runs, relative to a switch.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,52 +34,76 @@ pub(super) enum CleanupPhase {
     /// The new view may need an old view's disk space. Checks only views that will be deleted or
     /// may return to service.
     BeforeSwitch,
+    /// Like `BeforeSwitch`, and the new view does not fit. All views that are out of service go.
+    NoRoom,
     /// The new view is live, and an admin is waiting. Edits are archived and reported, but nothing
     /// is deleted.
     AfterSwitch,
-    /// Nobody is waiting. Checks only views that will be deleted.
+    /// Nobody is waiting. Checks only views that will be deleted, or that no switch has checked.
     Background,
 }
 
 impl GroupDirectory {
-    /// Deletes the oldest views on a background thread. After a crash, the next switch finishes the
-    /// work.
+    /// Deletes the oldest views on a background thread, which waits for their users until the next switch.
+    /// After a crash, the next switch finishes the work.
     pub(crate) fn delete_old_views_later(&self, tree: &Path) {
-        let (directory, tree) = (self.clone(), tree.to_owned());
+        let (directory, tree) = (self.with_layout_on_disk(), tree.to_owned());
         std::thread::spawn(move || {
-            let is_done = (0..TRIES_MAX).any(|_| {
-                std::thread::sleep(RETRY_DELAY);
-                directory.delete_old_views(&tree)
-            });
-            if !is_done {
-                tracing::warn!(
-                    directory = %directory.path.display(),
-                    "the directory is busy, so its oldest copy stays until the next deployment"
-                );
+            let current_view = || std::fs::read_link(directory.views.join(CURRENT)).ok();
+            let (view, mut backoff) = (current_view(), RETRY_BACKOFF);
+            loop {
+                std::thread::sleep(backoff.fail());
+                if current_view() != view || directory.delete_old_views(&tree) {
+                    return;
+                }
             }
         });
     }
 
     /// Deletes the oldest views. `tree` is the tree of any release of the service. Returns `false`
-    /// if other work interrupted it.
+    /// if other work interrupted it, or if one of those views is in use.
     pub(super) fn delete_old_views(&self, tree: &Path) -> bool {
         if self.current_release().is_some()
             && let Ok(locked) = self.lock_with(Priority::Background)
             && let Some(current) = locked.current()
         {
-            locked.clean_up(current, tree, CleanupPhase::Background);
-            return locked.check_interrupted().is_ok();
+            let is_done = locked.clean_up(current, tree, CleanupPhase::Background);
+            return locked.check_interrupted().is_ok() && self.delete_outer_views(tree) && is_done;
         }
         true
+    }
+
+    /// Deletes the views from before a directory became stable. Returns `false` while one is in use.
+    fn delete_outer_views(&self, tree: &Path) -> bool {
+        let outer = self.with_outer_views();
+        if !self.is_stable() || !outer.views.exists() {
+            return true;
+        }
+        let is_unused = outer.view_uses(&ALL_USES).is_empty();
+        if is_unused && let Ok(locked) = outer.lock_with(Priority::Background) {
+            locked.warn_on_error("its earlier copies stay", locked.delete_all(Some(tree)));
+            return locked.check_interrupted().is_ok();
+        }
+        is_unused
     }
 }
 
 impl LockedDirectory<'_> {
     /// Archives edits in the views that are out of service, and deletes the oldest views. The
     /// latest view of the `next_view` release is kept, because the new view may need its files. A
-    /// failure only adds a note, since it must not block a switch.
-    pub(super) fn clean_up(&self, next_view: View, tree: &Path, phase: CleanupPhase) {
-        let views_to_keep = VIEWS_KEPT - usize::from(phase == CleanupPhase::BeforeSwitch);
+    /// failure only adds a note, since it must not block a switch. Returns `false` if a view stays
+    /// because it is in use.
+    pub(super) fn clean_up(&self, next_view: View, tree: &Path, phase: CleanupPhase) -> bool {
+        let is_stable = self.directory.is_stable();
+        let views_to_keep = match phase {
+            CleanupPhase::NoRoom => 1,
+            // Links would keep the blocks of a release that the store has deleted, and are soon made again.
+            _ if is_stable && self.directory.can_link_to(tree) => 1,
+            CleanupPhase::BeforeSwitch if is_stable => 1,
+            _ if is_stable => 2,
+            _ => VIEWS_KEPT - usize::from(phase == CleanupPhase::BeforeSwitch),
+        };
+        let (uses, mut is_done) = (LazyCell::new(|| self.directory.view_uses(&ALL_USES)), true);
         let views = self.list_views().unwrap_or_default();
         let reusable_view = views.iter().rfind(|it| it.release == next_view.release);
         let (mut surplus_count, mut archived_edits) =
@@ -83,10 +111,19 @@ impl LockedDirectory<'_> {
         for view in views.iter().filter(|it| Some(**it) != self.current()) {
             let should_delete = surplus_count > 0 && Some(view) != reusable_view;
             surplus_count -= usize::from(should_delete);
+            if should_delete
+                && phase != CleanupPhase::AfterSwitch
+                && uses.iter().any(|it| it.view == *view)
+            {
+                is_done = false;
+                continue;
+            }
             let should_check = match phase {
-                CleanupPhase::BeforeSwitch => should_delete || Some(view) == reusable_view,
+                CleanupPhase::BeforeSwitch | CleanupPhase::NoRoom => {
+                    should_delete || Some(view) == reusable_view
+                }
                 CleanupPhase::AfterSwitch => true,
-                CleanupPhase::Background => should_delete,
+                CleanupPhase::Background => should_delete || is_stable,
             };
             if !should_check {
                 continue;
@@ -113,6 +150,7 @@ impl LockedDirectory<'_> {
                 self.delete_writable(Some(next_view.release)),
             );
         }
+        is_done
     }
 
     /// Archives the edits in all views, and deletes the views directory. `tree` is the tree of any
@@ -134,7 +172,8 @@ impl LockedDirectory<'_> {
         self.views.remove_all(LOCK)?;
         // Each directory is removed only if it is empty.
         for path in [&self.directory.views, &self.directory.user_data] {
-            let _ = fs_step::remove_dir(&self.parent.join(path.file_name().unwrap_or_default()));
+            let parent = DirHandle::open_checked(path.parent().unwrap_or(path))?;
+            let _ = fs_step::remove_dir(&parent.join(path.file_name().unwrap_or_default()));
         }
         Ok(())
     }
@@ -160,13 +199,23 @@ impl LockedDirectory<'_> {
         let mut has_changed = false;
         walk(&view_root, Path::new(""), &mut |entry_path, path, metadata| {
             self.check_interrupted()?;
-            let content = self.hashes.content_with_metadata(entry_path, metadata)?;
-            if !self.is_deletable(&record, &path, &content) {
+            if !self.is_deletable(&self.hashes, &record, &path, (entry_path, metadata))? {
+                let content = read_content(entry_path)?;
                 // If the group's directory was converted to a plain one, it already has the file.
                 if self.current().is_some()
                     || !is_same_file(entry_path, &self.directory.path.join(&path))
                 {
-                    let put = |to: &Path| fs_step::hard_link(entry_path, to);
+                    let put = |to: &Path| match fs_step::hard_link(entry_path, to) {
+                        // A stable directory may be a mount point.
+                        Err(error)
+                            if error.kind() == io::ErrorKind::CrossesDevices
+                                && metadata.is_file() =>
+                        {
+                            copy_with_metadata(entry_path, to)
+                                .and_then(|()| self.open_user_data()?.sync())
+                        }
+                        result => result,
+                    };
                     archived_edits.insert((
                         self.archive(
                             ArchiveKind::Edited,
@@ -195,22 +244,31 @@ impl LockedDirectory<'_> {
     fn rebuild_record(&self, view: View, tree: &Path) -> Option<ViewRecord> {
         let tree = DirHandle::open(&sibling_tree(tree, view.release)?).ok()?;
         let mut record = ViewRecord::new(view.name(), self.open(view).ok()?.permissions().ok()?);
-        let mut add = |entry_path: &Path, path: PathBuf, metadata: &Metadata| {
-            record.release_entries.insert(
-                record_key(&path),
-                self.hashes.content_with_metadata(entry_path, metadata)?,
-            );
+        let mut add = |entry_path: &Path, path: PathBuf, _: &Metadata| {
+            record.release_entries.insert(record_key(&path), read_content(entry_path)?);
             Ok(())
         };
         walk(&tree, Path::new(""), &mut add).ok().map(|()| record)
     }
 
-    fn is_deletable(&self, record: &ViewRecord, path: &Path, content: &EntryContent) -> bool {
-        let local_dirs = || [self.directory.views.join(LOCAL_FILES), self.directory.path.clone()];
-        record.contains(path, content)
-            || local_dirs()
-                .iter()
-                .any(|local_dir| *content == EntryContent::Link(record_key(&local_dir.join(path))))
+    fn is_deletable(
+        &self,
+        hashes: &ContentHasher,
+        record: &ViewRecord,
+        path: &Path,
+        (entry_path, metadata): (&Path, &Metadata),
+    ) -> io::Result<bool> {
+        let local_dirs = metadata
+            .is_symlink()
+            .then(|| [self.directory.views.join(LOCAL_FILES), self.directory.path.clone()]);
+        let local_links =
+            local_dirs.iter().flatten().map(|dir| EntryContent::Link(record_key(&dir.join(path))));
+        for content in record.contents(path).chain(&Vec::from_iter(local_links)) {
+            if hashes.matches(entry_path, metadata, content)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether a view has all files of its release. A deletion may have been interrupted.
@@ -249,12 +307,9 @@ impl LockedDirectory<'_> {
             }
             // A cron job may have written the file since the edits were archived, so read it again
             // before removing its last hard link.
-            let content = if metadata.nlink() == 1 {
-                read_uncached(&entry_path)?
-            } else {
-                self.hashes.content_with_metadata(&entry_path, &metadata)?
-            };
-            if self.is_deletable(record, &path, &content) {
+            let hashes =
+                if metadata.nlink() == 1 { &ContentHasher::default() } else { &self.hashes };
+            if self.is_deletable(hashes, record, &path, (&entry_path, &metadata))? {
                 match metadata.is_file() {
                     true => self.hashes.cache.unlink(dir, name.as_ref(), || dir.unlink(&name))?,
                     false => dir.unlink(&name)?,

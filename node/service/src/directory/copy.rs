@@ -1,5 +1,6 @@
 //! Copies the entries of a release into a new view (the copy that other programs read). A file that
 //! an earlier view, the *donor*, already has is hard-linked from there, and takes no extra space.
+//! A stable view links the files of the store itself, if both are on one file system.
 //! The new view may start from a *draft*: a partial copy that was made ahead of time.
 
 use std::cell::OnceCell;
@@ -16,7 +17,8 @@ use baton_base::id::ReleaseId;
 use super::dir_ops::DirOps as _;
 use super::dir_ops::{DirHandle, DirPermissions};
 use super::locked::{LockedDirectory, View};
-use super::record::{EntryContent, ViewRecord, record_key};
+use super::record::{EntryContent, ViewRecord, read_content, record_key};
+use super::view::ServedFile;
 use super::{LinkMode, NEW, fs_step};
 use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
@@ -50,6 +52,8 @@ struct ViewCopier<'a> {
     /// Earlier views, the best first.
     donors: Vec<DonorView>,
     excluded_paths: Vec<PathBuf>,
+    /// The release in the store, if the view gets hard links to its files.
+    shared_tree: Option<DirHandle>,
     /// Root of the new view. Other users cannot enter it until it gets its final permissions, so
     /// plain paths are safe here.
     root: PathBuf,
@@ -62,6 +66,7 @@ struct TargetDir<'a> {
     handle: DirHandle,
     path: &'a Path,
     served_dir: Option<DirHandle>,
+    shared_dir: Option<DirHandle>,
     donors: Vec<(&'a DonorView, OnceCell<Option<DirHandle>>)>,
 }
 
@@ -91,7 +96,9 @@ impl LockedDirectory<'_> {
         let donor =
             |view| Some(DonorView { view, root: self.open(view).ok()?, record: OnceLock::new() });
         let persisted_paths = self.directory.persist.iter().cloned();
+        let is_shared = link_mode == LinkMode::Stable && self.directory.can_link_to(tree);
         let copier = ViewCopier {
+            shared_tree: is_shared.then(|| DirHandle::open(tree)).transpose()?,
             locked: self,
             tree,
             served_dir: self.open_served()?,
@@ -137,8 +144,10 @@ impl ViewCopier<'_> {
         let handle = DirHandle::open(&self.root.join(path))?;
         let (mut drafted_names, mut copied) =
             (handle.names()?.collect_set(), CopiedEntries::default());
-        let target_dir =
-            TargetDir { handle, path, served_dir: self.served_dir.open_subdir(path).ok(), donors };
+        let served_dir = self.served_dir.open_subdir(path).ok();
+        let shared_dir =
+            self.shared_tree.as_ref().map(|tree| tree.open_subdir(path)).transpose()?;
+        let target_dir = TargetDir { handle, path, served_dir, shared_dir, donors };
         for entry in fs::read_dir(self.tree.join(path))? {
             if (self.should_yield)() {
                 return Ok(CopiedEntries::default());
@@ -175,8 +184,15 @@ impl ViewCopier<'_> {
         }
         let content = self.content(&original)?;
         let update_mtime = |metadata: Metadata| {
-            let served_path = target_dir.served_dir.as_ref().map(|it| it.join(&original.name));
-            self.locked.set_mtime((&entry_path(), &metadata), &content, served_path)
+            let may_equal = self
+                .served_record
+                .as_ref()
+                .is_none_or(|it| it.is_from_release(&original.path, &content));
+            let served = target_dir.served_dir.as_ref().map(|dir| ServedFile {
+                path: dir.join(&original.name),
+                content_if_equal: may_equal.then_some(&content),
+            });
+            self.locked.set_mtime((&entry_path(), &metadata), served, self.shared_tree.is_some())
         };
         match (
             self.reuse_drafted(target_dir, &original, Some(&content))?,
@@ -185,6 +201,9 @@ impl ViewCopier<'_> {
             (Some(_), true) => {}
             (None, true) => fs_step::symlink(fs::read_link(original.entry.path())?, &entry_path())?,
             (Some(metadata), false) => update_mtime(metadata)?,
+            (None, false) if self.link_stored(target_dir, &original)? => {
+                update_mtime(original.metadata.clone())?
+            }
             (None, false) if self.link_served(target_dir, &original, &content)? => {}
             (None, false) => update_mtime(self.add_file(target_dir, &original, &content)?)?,
         }
@@ -214,22 +233,29 @@ impl ViewCopier<'_> {
         Ok(matching_metadata)
     }
 
-    /// Returns the content of a release entry. A single-chunk file is not read, because its hash is
-    /// the chunk's hash.
+    /// Returns the content of a release entry. Only a file that the manifest lacks is read, such as
+    /// an asset of another release.
     fn content(
         &self,
         ReleaseEntry { entry, path, metadata, .. }: &ReleaseEntry,
     ) -> io::Result<EntryContent> {
-        let manifest = self.locked.directory.manifest.as_ref();
+        let manifest = self.locked.directory.manifest.as_ref().filter(|_| metadata.is_file());
         match manifest.and_then(|it| it.get(path.to_str()?)).map(|it| it.kind.chunks()) {
-            Some([chunk]) if metadata.is_file() && metadata.len() == u64::from(chunk.len) => {
-                Ok(EntryContent::File(chunk.hash.0.into()))
-            }
-            Some(chunks @ [_, _, ..]) if metadata.is_file() => {
-                self.locked.directory.draft.whole_file_hashes().content(chunks, &entry.path())
-            }
-            _ => self.locked.hashes.content_with_metadata(&entry.path(), metadata),
+            Some([chunk]) => Ok(EntryContent::File(chunk.hash.0.into())),
+            Some(chunks @ [_, _, ..]) => Ok(EntryContent::Chunks(chunks.to_vec())),
+            _ => read_content(&entry.path()),
         }
+    }
+
+    /// Hard-links the store's file, if this view shares them.
+    fn link_stored(
+        &self,
+        target_dir: &TargetDir<'_>,
+        ReleaseEntry { name, .. }: &ReleaseEntry,
+    ) -> io::Result<bool> {
+        let Some(stored) = &target_dir.shared_dir else { return Ok(false) };
+        let link = || target_dir.handle.link_from(stored, name);
+        self.locked.hashes.cache.link(stored, name.as_ref(), link).map(|_| true)
     }
 
     /// Returns the metadata of the entry at `entry_path` if it equals `original`. `content` is
@@ -242,9 +268,12 @@ impl ViewCopier<'_> {
     ) -> io::Result<Option<Metadata>> {
         let metadata = entry_path.symlink_metadata()?;
         let is_same = match content {
+            Some(_) if self.shared_tree.is_some() && original.is_file() => {
+                metadata.ino() == original.ino()
+            }
             Some(content) => {
                 owner_mode_size(&metadata) == owner_mode_size(original)
-                    && self.locked.hashes.content_with_metadata(entry_path, &metadata)? == *content
+                    && self.locked.hashes.matches(entry_path, &metadata, content)?
             }
             None => metadata.is_dir(),
         };
@@ -277,7 +306,7 @@ impl ViewCopier<'_> {
         let is_same = new.open_file(name).and_then(|file| {
             let metadata = file.metadata()?;
             Ok(owner_mode_size(&metadata) == owner_mode_size(&original.metadata)
-                && self.locked.hashes.content_of_open_file(file, &metadata)? == *content)
+                && self.locked.hashes.file_matches(|| Ok(file), &metadata, content)?)
         });
         match is_same {
             Ok(true) => Ok(true),
@@ -319,11 +348,11 @@ impl ViewCopier<'_> {
                 .get_or_init(|| donor.root.open_subdir(target_dir.path).ok())
                 .as_ref()?
                 .join(name);
-            self.metadata_if_equal(&entry_path, metadata, Some(content)).ok()??;
             // A file edited by hand may happen to equal the release. It must not share its inode
             // with a view that can be written again.
             let record = donor.record.get_or_init(|| self.locked.record(donor.view));
-            record.as_ref().is_none_or(|it| it.is_from_release(path, content)).then_some(entry_path)
+            record.as_ref().is_none_or(|it| it.is_from_release(path, content)).then_some(())?;
+            self.metadata_if_equal(&entry_path, metadata, Some(content)).ok()?.map(|_| entry_path)
         })
     }
 }

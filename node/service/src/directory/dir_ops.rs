@@ -100,7 +100,12 @@ impl DirOps for DirHandle {
 
     fn sync(&self) -> io::Result<()> {
         // Tests perform thousands of switches, on a file system that the whole machine shares.
-        if cfg!(test) { Ok(()) } else { baton_host::kernel::sync_file_system(self.file()) }
+        #[cfg(test)]
+        if !super::tests::faults::HAS_OWN_DISK.get() {
+            return Ok(());
+        }
+        fs_step::fault_point()?;
+        baton_host::kernel::sync_file_system(self.file())
     }
 }
 

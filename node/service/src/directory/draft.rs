@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use baton_base::id::ReleaseId;
-use baton_host::hash_cache::HashCache;
+use baton_host::hash_cache::{HashCache, has_reliable_ctime};
 
+use super::cleanup::CleanupPhase;
 use super::dir_ops::DirOps as _;
-use super::locked::LockedDirectory;
-use super::record::FileHashCache;
+use super::locked::{LockedDirectory, View};
 use super::{DirHandle, GroupDirectory, LinkMode, NEW};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
@@ -25,24 +25,28 @@ pub(crate) struct ViewDraft(Arc<DraftState>);
 #[derive(Debug, Default)]
 struct DraftState {
     release: Mutex<Option<ReleaseId>>,
-    /// Hashes of the files in all views, kept across switches.
+    /// Hashes of the files in all views. The daemon uses those of its store, which may have the same files.
     hash_cache: OnceLock<Arc<HashCache>>,
-    whole_file_hashes: FileHashCache,
     /// Number of threads that wait for the directory's lock.
     waiter_count: AtomicUsize,
 }
 
 impl ViewDraft {
+    pub(crate) fn new(hashes: &Arc<HashCache>) -> Self {
+        Self(Arc::new(DraftState {
+            hash_cache: Arc::clone(hashes).into(),
+            ..DraftState::default()
+        }))
+    }
+
     fn replace(&self, new: Option<ReleaseId>) -> Option<ReleaseId> {
         std::mem::replace(&mut self.0.release.lock().unwrap_or_else(PoisonError::into_inner), new)
     }
 
     pub(super) fn hash_cache(&self, views: &DirHandle) -> Arc<HashCache> {
-        Arc::clone(self.0.hash_cache.get_or_init(|| HashCache::for_directory(&views.path()).into()))
-    }
-
-    pub(super) fn whole_file_hashes(&self) -> &FileHashCache {
-        &self.0.whole_file_hashes
+        let cache =
+            self.0.hash_cache.get_or_init(|| HashCache::for_directory(&views.path()).into());
+        if has_reliable_ctime(&views.path()) { Arc::clone(cache) } else { Arc::default() }
     }
 
     pub(super) fn has_waiters(&self) -> bool {
@@ -67,9 +71,16 @@ impl GroupDirectory {
         tree: &Path,
         link_mode: LinkMode,
     ) -> io::Result<()> {
+        if self.is_stable() != (link_mode == LinkMode::Stable) {
+            return Ok(());
+        }
         let locked = self.lock()?;
         if locked.current().is_none_or(|it| it.release == release) || !locked.has_disk_space() {
             return Ok(());
+        }
+        if self.is_stable() {
+            let view = View { number: locked.next_number()?, release };
+            locked.clean_up(view, tree, CleanupPhase::BeforeSwitch);
         }
         locked.resume_draft(release)?;
         let has_waiters = || self.draft.has_waiters();

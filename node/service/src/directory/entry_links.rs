@@ -1,6 +1,6 @@
 //! Implements `LinkMode::Entries`, for releases that run a process: each entry of the directory is
 //! a symlink into the view (the copy of the release in service). All of them go through the link
-//! `current`, so they switch at once.
+//! `current`, so they switch at once. A stable directory has such links, too, and nothing else.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,9 +8,9 @@ use std::io;
 use std::path::Path;
 
 use super::dir_ops::DirHandle;
-use super::locked::LockedDirectory;
-use super::user_data::{ArchiveKind, ArchivedFiles};
-use super::{CURRENT, fs_step};
+use super::locked::{LockedDirectory, View};
+use super::user_data::ArchivedFiles;
+use super::{CURRENT, fs_step, stable};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DesiredLinks {
@@ -21,6 +21,8 @@ enum DesiredLinks {
     /// A link for each entry of the view. Files in the way move to the user data directory, under
     /// this switch number.
     All(u64),
+    /// Like `Missing`, for a view that is about to become current. The other links stay.
+    Ahead(View),
 }
 
 impl LockedDirectory<'_> {
@@ -36,8 +38,21 @@ impl LockedDirectory<'_> {
             desired_links,
             &mut archived_files,
         );
-        self.report_archived(ArchiveKind::Displaced, &archived_files);
+        self.report_archived(self.displaced_kind(), &archived_files);
         result
+    }
+
+    /// Adds the links that only the next view needs. They lead nowhere until the switch, which then shows
+    /// all of that view at once.
+    pub(super) fn link_entries_ahead(&self, view: View) -> io::Result<()> {
+        let local_dir = self.open_local_files()?;
+        self.update_links(
+            &local_dir,
+            Path::new(""),
+            DesiredLinks::Ahead(view),
+            &mut ArchivedFiles::new(),
+        )?;
+        local_dir.file().sync_all()
     }
 
     /// Removes all links into the view.
@@ -73,7 +88,11 @@ impl LockedDirectory<'_> {
         archived_files: &mut ArchivedFiles,
     ) -> io::Result<()> {
         let directory = self.directory;
-        let view = directory.views.join(CURRENT).join(parent);
+        let is_ahead = matches!(desired_links, DesiredLinks::Ahead(_));
+        let view = match desired_links {
+            DesiredLinks::Ahead(view) => directory.views.join(view.name()).join(parent),
+            _ => directory.views.join(CURRENT).join(parent),
+        };
         // `persist` may have changed since the view was built. Releases contain no absolute
         // symlinks, so an absolute one marks a `persist` path.
         let is_persisted = |name: &OsStr| {
@@ -85,10 +104,12 @@ impl LockedDirectory<'_> {
             let is_desired =
                 desired_links != DesiredLinks::None && view.join(&name).symlink_metadata().is_ok();
             if directory.is_view_link(&entry_path) {
-                if !is_desired {
+                if !is_desired && !is_ahead {
                     fs_step::remove_file(&entry_path)?;
                 }
-            } else if is_persisted(&name) {
+            } else if is_persisted(&name)
+                || (directory.is_stable() && directory.is_local_entry(&path))
+            {
                 continue;
             } else if directory.is_parent_of_persisted(&path)
                 || directory.contains_view_link(&entry_path)
@@ -103,7 +124,9 @@ impl LockedDirectory<'_> {
                         archived_files,
                     )?;
                 }
-            } else if let (DesiredLinks::All(number), true) = (desired_links, is_desired) {
+            } else if let DesiredLinks::All(number) = desired_links
+                && (is_desired || directory.is_stable())
+            {
                 self.move_aside(dir, &path, number, archived_files)?;
             }
         }
@@ -115,7 +138,11 @@ impl LockedDirectory<'_> {
         {
             let name = entry?.file_name();
             if !is_persisted(&name) && dir.join(&name).symlink_metadata().is_err() {
-                fs_step::symlink(view.join(&name), &dir.join(&name))?;
+                let target = match directory.is_stable() {
+                    true => stable::link_target(&parent.join(&name)),
+                    false => view.join(&name),
+                };
+                fs_step::symlink(target, &dir.join(&name))?;
             }
         }
         Ok(())

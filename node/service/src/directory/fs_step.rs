@@ -3,10 +3,10 @@
 
 use baton_files::access::{self, FileAccess};
 use std::fs::{self};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, RenameFlags, SeekFrom, renameat_with, seek};
 use rustix::io::Errno;
 
 #[cfg(test)]
@@ -30,8 +30,26 @@ pub(super) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     fault_point().and_then(|()| fs::hard_link(from, to))
 }
 
+/// Copies a file with its mode. Its holes stay holes, which `fs::copy` would fill.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    fault_point().and_then(|()| fs::copy(from, to)).map(drop)
+    fault_point()?;
+    let (mut from, mut to) = (fs::File::open(from)?, FileAccess::Private.create_new_file(to)?);
+    let (metadata, mut end) = (from.metadata()?, 0);
+    while end < metadata.len() {
+        let start = match seek(&from, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => break, // only a hole is left
+            start => start?,
+        };
+        end = seek(&from, SeekFrom::Hole(start))?;
+        [&from, &to]
+            .into_iter()
+            .try_for_each(|file| seek(file, SeekFrom::Start(start)).map(drop))?;
+        io::copy(&mut (&mut from).take(end - start), &mut to)?;
+    }
+    if end < metadata.len() {
+        to.set_len(metadata.len())?;
+    }
+    to.set_permissions(metadata.permissions())
 }
 
 pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -81,7 +81,8 @@ impl GroupDirectory {
     /// Like [`Self::lock`]. Background work does not interrupt other work.
     pub(super) fn lock_with(&self, priority: Priority) -> io::Result<LockedDirectory<'_>> {
         let parent = DirHandle::open_or_create(self.path.parent().unwrap_or(&self.path))?;
-        let views = parent.protected_subdir(&self.views, 0o755)?;
+        let views = DirHandle::open_or_create(self.views.parent().unwrap_or(&self.views))?
+            .protected_subdir(&self.views, 0o755)?;
         let lock = FileAccess::Private.open_or_create(views.join(LOCK))?;
         match priority {
             Priority::Foreground => self.draft.with_priority(|| lock.lock())?,

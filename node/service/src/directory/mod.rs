@@ -19,12 +19,15 @@
 //! /srv/shop.baton-data/edited-7/        files that somebody wrote into a view
 //! ```
 //!
+//! The directory of a plain release is *stable*: it has all that the hidden sibling would hold in
+//! `/srv/shop/.baton`, and its views share their files with the store. See `stable`.
+//!
 //! baton deletes a file only if a record lists it and it is unchanged, and never crosses a mount.
 //!
 //! - Switching: `switch`, `blockers`, `room`
 //! - Building a view: `view`, `copy`, `draft`
-//! - Cleaning up and verifying views: `record`, `cleanup`, `scrub`
-//! - Linking the directory to a view: `whole_link`, `entry_links`, `previous_view`
+//! - Cleaning up and verifying views: `record`, `cleanup`, `in_use`, `scrub`
+//! - Linking the directory to a view: `whole_link`, `entry_links`, `stable`, `previous_view`
 //! - Files that are not part of a release: `user_data`, [`persist`], [`database`], `writable`
 //! - Going back to a plain directory: `adopted`, `removal`
 //! - File operations as root that other users cannot redirect: `dir_ops`, `locked`, `fs_step`
@@ -42,6 +45,7 @@ mod dir_ops;
 mod draft;
 mod entry_links;
 mod fs_step;
+mod in_use;
 mod locked;
 mod notes;
 pub mod persist;
@@ -50,6 +54,7 @@ mod record;
 mod removal;
 mod room;
 mod scrub;
+mod stable;
 mod switch;
 #[cfg(test)]
 mod tests;
@@ -86,15 +91,17 @@ pub(crate) enum LinkMode {
     /// Each entry is a symlink. The directory stays a real directory, so a process can mount its
     /// own release over it.
     Entries,
+    /// Like `Entries`, with the views inside the directory, so that a container can mount it.
+    Stable,
 }
 
 /// A group's `directory` on this server. All methods block.
 #[derive(Clone, Debug)]
 pub struct GroupDirectory {
     path: PathBuf,
-    /// Holds the views. It is a sibling of `path`, because a rename cannot cross file systems.
+    /// Holds the views. It lies beside or in `path`, because a rename cannot cross file systems.
     views: PathBuf,
-    /// Holds the user files that are not in `path` itself. Also a sibling of `path`, for the same
+    /// Holds the user files that are not in `path` itself. It is a sibling of `path`, for the same
     /// reason.
     user_data: PathBuf,
     persist: Vec<PathBuf>,
@@ -103,6 +110,8 @@ pub struct GroupDirectory {
     assets: Vec<PathBuf>,
     /// Manifest of the release to publish.
     manifest: Option<Arc<Manifest>>,
+    /// User who alone may read the views of a stable directory.
+    owner: Option<u32>,
     draft: ViewDraft,
     notes: DeployNotes,
 }
@@ -111,16 +120,22 @@ impl GroupDirectory {
     /// The paths in `persist` are relative to `path`, and outlive a release.
     pub fn new(path: &Path, persist: &[PathBuf]) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        Self {
+        let directory = Self {
             path: path.to_owned(),
-            views: path.with_file_name(format!(".{name}.baton")),
+            views: stable::outer_views(path),
             user_data: path.with_file_name(format!("{name}.baton-data")),
             persist: persist.to_vec(),
             assets: Vec::new(),
             manifest: None,
+            owner: None,
             draft: ViewDraft::default(),
             notes: DeployNotes::default(),
-        }
+        };
+        directory.with_layout_on_disk()
+    }
+
+    pub(crate) fn with_owner(self, owner: Option<u32>) -> Self {
+        Self { owner, ..self }
     }
 
     /// Collects messages for the admin in `notes`.
@@ -158,9 +173,16 @@ impl GroupDirectory {
         self.is_view_link(&self.path)
     }
 
+    /// Returns whether the directory is laid out for releases without a process.
+    pub fn shows_files(&self) -> bool {
+        self.is_link() || self.is_stable()
+    }
+
     /// Returns whether `link` is a symlink into the views, as baton creates them.
     pub(crate) fn is_view_link(&self, link: &Path) -> bool {
-        fs::read_link(link).is_ok_and(|target| target.starts_with(&self.views))
+        fs::read_link(link).is_ok_and(|target| {
+            target.starts_with(&self.views) || (self.is_stable() && stable::is_link_target(&target))
+        })
     }
 
     fn contains_view_link(&self, path: &Path) -> bool {

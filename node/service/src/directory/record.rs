@@ -16,21 +16,49 @@ use serde::{Deserialize, Serialize};
 
 use super::dir_ops::{DirHandle, DirPermissions};
 
-/// Size below which a file is read with one call.
-const SMALL_BYTES: u64 = 64 * 1024;
-
-/// Limit on the cached hashes of multi-chunk files, about 4 MiB.
-const WHOLE_HASHES_MAX: usize = 50_000;
+/// Size of one read.
+const READ_BYTES: u64 = 256 * 1024;
 
 /// Content of an entry that is not a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum EntryContent {
     /// File with this BLAKE3 hash. Comparing only time and size would miss an edit by `cp -p`.
     File(#[serde(with = "hexadecimal")] blake3::Hash),
+    /// File with these chunks, as the manifest has them. The store caches the same digest for it.
+    Chunks(Vec<ChunkRef>),
     /// Link to this path.
     Link(String),
     /// Socket, pipe or device.
     Other,
+}
+
+impl EntryContent {
+    /// Reads an open file, and fails with `InvalidData` unless it has this content. Returns its digest.
+    /// Calls `pace` with the size of each read.
+    pub(super) fn verify(
+        &self,
+        file: &File,
+        size: u64,
+        pace: &mut dyn FnMut(u64),
+    ) -> io::Result<blake3::Hash> {
+        match self {
+            Self::Chunks(chunks)
+                if size == chunks.iter().map(|it| u64::from(it.len)).sum::<u64>() =>
+            {
+                read_digest(file, chunks, |bytes| pace(bytes.len() as u64))
+            }
+            Self::File(expected) if hash(file, size, pace)? == *expected => Ok(*expected),
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+
+    fn digest(&self) -> Option<blake3::Hash> {
+        match self {
+            Self::File(hash) => Some(*hash),
+            Self::Chunks(chunks) => Some(digest(chunks)),
+            Self::Link(_) | Self::Other => None,
+        }
+    }
 }
 
 /// Serializes a hash as a hex string.
@@ -80,9 +108,10 @@ impl ViewRecord {
         }
     }
 
-    pub(super) fn contains(&self, path: &Path, content: &EntryContent) -> bool {
-        self.is_from_release(path, content)
-            || self.archived_entries.get(&*path.to_string_lossy()) == Some(content)
+    /// Returns the contents with which an entry may be deleted.
+    pub(super) fn contents(&self, path: &Path) -> impl Iterator<Item = &EntryContent> {
+        let key = path.to_string_lossy();
+        self.archived_entries.get(&*key).into_iter().chain(self.release_entries.get(&*key))
     }
 
     pub(super) fn is_from_release(&self, path: &Path, content: &EntryContent) -> bool {
@@ -90,12 +119,12 @@ impl ViewRecord {
     }
 }
 
-/// Hashes the files in views, with caching, because the views share most of their files.
-#[derive(Debug)]
+/// Compares the entries of views with their contents, and reads each file at most once.
+#[derive(Debug, Default)]
 pub(super) struct ContentHasher {
-    /// Hashes of files that are unchanged since the daemon read them.
+    /// Digests of files that are unchanged since the daemon read them.
     pub(super) cache: Arc<HashCache>,
-    /// Hashes computed during this switch. `cache` rejects files that are very new or on a network
+    /// Digests computed during this switch. `cache` rejects files that are very new or on a network
     /// file system.
     switch_cache: Mutex<HashMap<FileVersion, blake3::Hash>>,
 }
@@ -109,37 +138,27 @@ impl ContentHasher {
         Self { cache, switch_cache: Mutex::default() }
     }
 
-    /// Returns the content of an entry, without following a link.
-    pub(super) fn content(&self, path: &Path) -> io::Result<EntryContent> {
-        self.content_with_metadata(path, &path.symlink_metadata()?)
-    }
-
-    /// Like [`Self::content`], when the caller already has the entry's metadata.
-    pub(super) fn content_with_metadata(
+    /// Returns whether an entry has this content. Follows no link.
+    pub(super) fn matches(
         &self,
         path: &Path,
         metadata: &Metadata,
-    ) -> io::Result<EntryContent> {
+        content: &EntryContent,
+    ) -> io::Result<bool> {
         match metadata.is_file() {
-            true => self.cached_or_read(metadata, || hash(open_nofollow(path)?, metadata.len())),
-            false => read(path, metadata),
+            true => self.file_matches(|| open_nofollow(path), metadata, content),
+            false => Ok(read_content(path)? == *content),
         }
     }
 
-    /// Like [`Self::content_with_metadata`], for an open regular file.
-    pub(super) fn content_of_open_file(
+    /// Like [`Self::matches`], for a regular file.
+    pub(super) fn file_matches(
         &self,
-        file: File,
+        open: impl FnOnce() -> io::Result<File>,
         metadata: &Metadata,
-    ) -> io::Result<EntryContent> {
-        self.cached_or_read(metadata, || hash(file, metadata.len()))
-    }
-
-    fn cached_or_read(
-        &self,
-        metadata: &Metadata,
-        read: impl FnOnce() -> io::Result<blake3::Hash>,
-    ) -> io::Result<EntryContent> {
+        content: &EntryContent,
+    ) -> io::Result<bool> {
+        let Some(digest) = content.digest() else { return Ok(false) };
         let version = (
             metadata.dev(),
             metadata.ino(),
@@ -148,55 +167,34 @@ impl ContentHasher {
             metadata.mtime_nsec(),
         );
         let switch_cache = || self.switch_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(hash) =
-            self.cache.get(metadata.into()).or_else(|| switch_cache().get(&version).copied())
+        if self.cache.get(metadata.into()) == Some(digest)
+            || switch_cache().get(&version) == Some(&digest)
         {
-            return Ok(EntryContent::File(hash));
+            return Ok(true);
         }
-        let hash = self.cache.read(metadata.into(), read)?;
-        switch_cache().insert(version, hash);
-        Ok(EntryContent::File(hash))
+        match self
+            .cache
+            .read(metadata.into(), || content.verify(&open()?, metadata.len(), &mut |_| {}))
+        {
+            Ok(_) => {
+                switch_cache().insert(version, digest);
+                Ok(true)
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 }
 
-/// Maps the digest of a file's chunks to the hash of the whole file. A record needs the whole-file
-/// hash, but a manifest has only the chunks.
-#[derive(Debug, Default)]
-pub(super) struct FileHashCache(Mutex<HashMap<blake3::Hash, blake3::Hash>>);
-
-impl FileHashCache {
-    /// Returns the content of a file in the store that should consist of `chunks`.
-    pub(super) fn content(&self, chunks: &[ChunkRef], path: &Path) -> io::Result<EntryContent> {
-        let lock_hashes = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(hash) = lock_hashes().get(&digest(chunks)) {
-            return Ok(EntryContent::File(*hash));
-        }
-        let mut hasher = blake3::Hasher::new();
-        // Do not cache the hash of a damaged file: it would be wrong after the repair.
-        let Ok(digest) =
-            read_digest(&open_nofollow(path)?, chunks, |bytes| _ = hasher.update(bytes))
-        else {
-            return read_uncached(path);
-        };
-        let mut hashes = lock_hashes();
-        if hashes.len() >= WHOLE_HASHES_MAX {
-            hashes.clear();
-        }
-        Ok(EntryContent::File(*hashes.entry(digest).or_insert(hasher.finalize())))
-    }
-}
-
-pub(super) fn read_uncached(path: &Path) -> io::Result<EntryContent> {
-    read(path, &path.symlink_metadata()?)
-}
-
-fn read(path: &Path, metadata: &Metadata) -> io::Result<EntryContent> {
+/// Reads an entry that no manifest describes, without following a link.
+pub(super) fn read_content(path: &Path) -> io::Result<EntryContent> {
+    let metadata = path.symlink_metadata()?;
     if metadata.is_symlink() {
         return Ok(EntryContent::Link(record_key(&fs::read_link(path)?)));
     } else if !metadata.is_file() {
         return Ok(EntryContent::Other);
     }
-    hash(open_nofollow(path)?, metadata.len()).map(EntryContent::File)
+    hash(&open_nofollow(path)?, metadata.len(), &mut |_| {}).map(EntryContent::File)
 }
 
 /// Opens a file without following a symlink or blocking on a pipe. The directory's owner could swap
@@ -205,16 +203,18 @@ fn open_nofollow(path: &Path) -> io::Result<File> {
     Ok(open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
 }
 
-fn hash(file: File, len: u64) -> io::Result<blake3::Hash> {
-    if len < SMALL_BYTES {
-        // The extra byte detects a file that has grown.
-        let mut bytes = vec![0; len as usize + 1];
-        if file.read_at(&mut bytes, 0)? as u64 == len {
-            bytes.pop();
-            return Ok(blake3::hash(&bytes));
+fn hash(file: &File, size: u64, pace: &mut dyn FnMut(u64)) -> io::Result<blake3::Hash> {
+    // The extra byte shows the end of a small file in one read, or that the file has grown.
+    let (mut hasher, mut buffer) =
+        (blake3::Hasher::new(), vec![0; size.min(READ_BYTES) as usize + 1]);
+    loop {
+        let length = file.read_at(&mut buffer, hasher.count())?;
+        pace(length as u64);
+        hasher.update(buffer.split_at(length).0);
+        if length == 0 || (length < buffer.len() && hasher.count() == size) {
+            return Ok(hasher.finalize());
         }
     }
-    Ok(blake3::Hasher::new().update_reader(file)?.finalize())
 }
 
 /// Calls `visit` with the path to open, the relative path and the metadata of each non-directory

@@ -7,12 +7,11 @@ use std::path::Path;
 
 use baton_base::id::ReleaseId;
 
-use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, DirPermissions};
 use super::locked::LockedDirectory;
-use super::record::EntryContent;
 use super::user_data::{ArchiveKind, ArchivedFiles, displaced_archive_numbers, is_same_file};
-use super::{GroupDirectory, LOCAL_FILES, fs_step};
+use super::{GroupDirectory, LOCAL_FILES, NEW, fs_step};
 
 impl GroupDirectory {
     /// Removes all links and views, and moves the displaced files back. If several files have the
@@ -42,7 +41,13 @@ impl GroupDirectory {
             ); // only if it is empty
         }
         locked.views.sync()?;
-        locked.delete_all(tree)
+        locked.delete_all(tree)?;
+        let outer = self.with_outer_views();
+        if self.is_stable() && outer.views.exists() {
+            outer.lock()?.delete_all(tree)
+        } else {
+            Ok(())
+        }
     }
 
     /// Replaces the symlink with a plain directory that holds the current files and the `persist`
@@ -51,19 +56,32 @@ impl GroupDirectory {
     pub fn make_plain(&self) -> io::Result<()> {
         let locked = self.lock()?;
         locked.repair()?;
-        let Some(view) = locked.current().filter(|_| self.is_link()) else { return Ok(()) };
+        let Some(view) = locked.current().filter(|_| self.shows_files()) else { return Ok(()) };
         let (number, mut archived_files) = (locked.next_number()?, ArchivedFiles::new());
         locked.absorb_replaced_links(number);
+        let (view_dir, local_dir) = (locked.open(view)?, locked.open_local_files()?);
+        // The entries of a stable directory are in use, so each is made aside and then exchanged.
+        locked.views.remove_all(NEW)?;
+        let staging = self
+            .is_stable()
+            .then(|| locked.views.protected_subdir(NEW.as_ref(), 0o700))
+            .transpose()?;
         let result = locked.link_into_local_files(
-            (&locked.open(view)?, Some(view.release)),
-            &locked.open_local_files()?,
+            (&view_dir, Some(view.release)),
+            staging.as_ref().unwrap_or(&local_dir),
             (Path::new(""), number),
             &mut archived_files,
         );
         locked.report_archived(ArchiveKind::Displaced, &archived_files);
         result?;
         locked.views.sync()?;
-        locked.undo_link()
+        let Some(staging) = staging else { return locked.undo_link() };
+        let permissions = view_dir.permissions()?;
+        if permissions.mode & 0o007 == 0 {
+            local_dir.set_permissions(DirPermissions { mode: 0o700, ..permissions })?;
+        }
+        self.exchange_links(&local_dir, &staging)?;
+        locked.views.sync()
     }
 
     /// Deletes the views, once the directory does not link to them.
@@ -85,7 +103,8 @@ impl LockedDirectory<'_> {
         for name in view.names()? {
             let (from, to, path) = (view.join(&name), local_dir.join(&name), parent.join(&name));
             let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
-            let is_local_link = matches!(self.hashes.content(&from)?, EntryContent::Link(target) if Path::new(&target).starts_with(&self.directory.views));
+            let is_local_link = std::fs::read_link(&from)
+                .is_ok_and(|target| target.starts_with(&self.directory.views));
             let source_dir = match is_directory(&from) {
                 true => Some((view.open_subdir(Path::new(&name))?, release)),
                 false => release

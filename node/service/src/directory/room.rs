@@ -2,51 +2,67 @@
 //! disk, before any server switches to it.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use baton_api::view::format_bytes;
 use baton_base::id::ReleaseId;
 use baton_release::manifest::{Manifest, ManifestEntry};
+use baton_rollout::agent::service::RoomFailure;
 use rustix::fs::statvfs;
 
-use super::GroupDirectory;
 use super::cleanup::CleanupPhase;
 use super::locked::View;
+use super::{GroupDirectory, LinkMode};
 
 impl GroupDirectory {
-    /// Fails if the files that differ from those of `current_manifest` need more than the free space.
-    /// All other files become hard links.
+    /// Fails if the files that become no hard links need more than the free space, even without the
+    /// views that are out of service. `current_manifest` is that of the current view.
     pub(crate) fn check_room(
         &self,
-        release: ReleaseId,
-        tree: &Path,
+        (release, tree): (ReleaseId, &Path),
         current_manifest: Option<&Manifest>,
-    ) -> io::Result<()> {
+        link_mode: LinkMode,
+    ) -> Result<(), RoomFailure> {
+        let is_stable = link_mode == LinkMode::Stable;
+        if is_stable && self.can_link_to(tree) {
+            return Ok(());
+        }
+        let donor = current_manifest.filter(|_| self.is_stable() == is_stable);
         let is_new = |entry: &&ManifestEntry| {
-            current_manifest.and_then(|current| current.get(entry.path.as_str())) != Some(*entry)
+            donor.and_then(|it| it.get(entry.path.as_str())) != Some(*entry)
         };
         let new_entries =
             self.manifest.iter().flat_map(|manifest| manifest.entries()).filter(is_new);
-        let needed: u64 =
-            new_entries.flat_map(|entry| entry.kind.chunks()).map(|it| u64::from(it.len)).sum();
-        if self.free_bytes()? < needed && current_manifest.is_some() {
-            let locked = self.lock()?;
-            let view = View { number: locked.next_number()?, release };
-            locked.clean_up(view, tree, CleanupPhase::BeforeSwitch);
+        let files =
+            new_entries.filter_map(|entry| tree.join(entry.path.as_str()).symlink_metadata().ok());
+        // `blocks` counts units of 512 bytes, without the holes.
+        let needed: u64 = files.map(|file| file.blocks() * 512).sum();
+        let disk = self.views.ancestors().find(|path| path.exists()).unwrap_or(&self.views);
+        let free_bytes =
+            || io::Result::Ok(statvfs(disk).map(|it| it.f_bavail.saturating_mul(it.f_frsize))?);
+        let make_room = || {
+            if free_bytes()? < needed && current_manifest.is_some() {
+                let locked = self.lock()?;
+                locked.clean_up(
+                    View { number: locked.next_number()?, release },
+                    tree,
+                    CleanupPhase::NoRoom,
+                );
+            }
+            Ok((free_bytes()?, disk.metadata()?.dev() == tree.metadata()?.dev()))
+        };
+        match make_room().map_err(self.error_context())? {
+            (free, _) if free >= needed => Ok(()),
+            (free, holds_store) => Err(RoomFailure {
+                reason: format!(
+                    "{}: its disk is too small: the release needs {} more, and {} are free",
+                    self.path.display(),
+                    format_bytes(needed),
+                    format_bytes(free)
+                ),
+                missing_store_bytes: if holds_store { needed - free } else { 0 },
+            }),
         }
-        match self.free_bytes()? {
-            free if free >= needed => Ok(()),
-            free => Err(io::Error::other(format!(
-                "its disk is too small: the release needs {} more, and {} are free",
-                format_bytes(needed),
-                format_bytes(free)
-            ))),
-        }
-    }
-
-    fn free_bytes(&self) -> io::Result<u64> {
-        let existing_path = self.views.ancestors().find(|path| path.exists());
-        let disk = statvfs(existing_path.unwrap_or(&self.views))?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }

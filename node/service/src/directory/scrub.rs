@@ -2,8 +2,8 @@
 //! hard-links the previous view's unchanged files without reading them, so a corrupt file would
 //! otherwise stay forever.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use baton_base::id::ChunkHash;
@@ -11,28 +11,40 @@ use baton_host::modified_files::{ExpectedContent, ModifiedFiles};
 
 use super::locked::View;
 use super::record::EntryContent;
-use super::{CURRENT, DirHandle, GroupDirectory};
-
-/// Size of one read.
-const READ_BYTES: u64 = 256 * 1024;
+use super::user_data::is_same_file;
+use super::{CURRENT, DirHandle, GroupDirectory, stable};
 
 impl GroupDirectory {
     /// Hashes the served files again, and returns the ones that differ from the record. The next
-    /// switch replaces them. Calls `pace` with the size of each read. Takes no lock, so it never
-    /// delays a switch.
-    pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<ModifiedFiles> {
+    /// switch replaces them. Skips those that it shares with `verified_tree`. Calls `pace` with the size
+    /// of each read. Takes no lock, so it never delays a switch.
+    pub(crate) fn scrub(
+        &self,
+        verified_tree: Option<&Path>,
+        pace: &mut dyn FnMut(u64),
+    ) -> io::Result<ModifiedFiles> {
         let current_link = self.views.join(CURRENT);
         let name = fs::read_link(&current_link).unwrap_or_default();
         let mut differences = ModifiedFiles::behind_link(self.path.clone(), current_link, &name);
         let Some(view) = name.to_str().and_then(View::parse) else { return Ok(differences) };
         let views = DirHandle::open_checked(&self.views)?;
         let (tree, cache) = (views.open_subdir(&name)?, self.draft.hash_cache(&views));
+        if let Some(links) = self.replaced_links(&tree)? {
+            return Ok(links);
+        }
         let mounts = tree.mount_points()?;
-        let mut hash = |path: &Path| {
+        let mut verify = |path: &Path, content: &EntryContent| {
             let parent = tree.open_subdir(path.parent()?).ok()?;
-            let file = parent.open_file(path.file_name()?).ok()?;
+            let name = path.file_name()?;
+            if verified_tree.is_some_and(|it| is_same_file(&it.join(path), &parent.join(name))) {
+                return Some(());
+            }
+            let file = parent.open_file(name).ok()?;
             let metadata = file.metadata().ok().filter(|metadata| metadata.is_file())?;
-            cache.read((&metadata).into(), || read(&file, metadata.len(), pace)).ok()
+            cache
+                .read((&metadata).into(), || content.verify(&file, metadata.len(), pace))
+                .ok()
+                .map(drop)
         };
         for (path, content) in
             view.record(&views).into_iter().flat_map(|record| record.release_entries)
@@ -42,27 +54,39 @@ impl GroupDirectory {
             if mounts.iter().any(|mount| path.starts_with(mount)) {
                 continue;
             }
+            let is_intact = match &content {
+                EntryContent::Link(target) => {
+                    fs::read_link(tree.join(path)).is_ok_and(|it| it == Path::new(target))
+                }
+                _ => verify(path, &content).is_some(),
+            };
             match content {
-                EntryContent::File(expected) if hash(path) != Some(expected) => {
-                    differences.add(path, ExpectedContent::Hash(ChunkHash(expected.into())));
+                _ if is_intact => {}
+                EntryContent::File(hash) => {
+                    differences.add(path, ExpectedContent::Hash(ChunkHash(hash.into())))
                 }
-                EntryContent::Link(expected)
-                    if fs::read_link(tree.join(path)).ok() != Some((&expected).into()) =>
-                {
-                    differences.add(path, ExpectedContent::Link(expected.into()));
+                EntryContent::Chunks(chunks) => {
+                    differences.add(path, ExpectedContent::Chunks(chunks))
                 }
-                EntryContent::File(_) | EntryContent::Link(_) | EntryContent::Other => {}
+                EntryContent::Link(target) => {
+                    differences.add(path, ExpectedContent::Link(target.into()))
+                }
+                EntryContent::Other => {}
             }
         }
         Ok(differences)
     }
-}
 
-fn read(file: &File, size: u64, pace: &mut dyn FnMut(u64)) -> io::Result<blake3::Hash> {
-    let mut hasher = blake3::Hasher::new();
-    for offset in (0..size.max(1)).step_by(READ_BYTES as usize) {
-        pace(READ_BYTES.min(size - offset));
-        hasher.update_reader(file.take(READ_BYTES))?;
+    /// Returns the links of a stable directory that no longer lead to the view, as after `mv` or `rsync`.
+    fn replaced_links(&self, view: &DirHandle) -> io::Result<Option<ModifiedFiles>> {
+        let mut links = ModifiedFiles::in_tree(self.path.clone());
+        for name in if self.is_stable() { view.names()? } else { Vec::new() } {
+            let path = Path::new(&name);
+            let is_local = self.is_local_entry(path) || self.is_parent_of_persisted(path);
+            if !is_local && !self.is_view_link(&self.path.join(path)) {
+                links.add(path, ExpectedContent::Link(stable::link_target(path)));
+            }
+        }
+        Ok(links.first_still_modified().map(|_| links))
     }
-    Ok(hasher.finalize())
 }

@@ -11,7 +11,7 @@ use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
 use super::{CURRENT, GroupDirectory, LinkMode, NEW, fs_step};
 
-/// Number of views kept on disk. A long request or a cron job may still be reading an earlier one.
+/// Number of views kept beside a directory. A long request or a cron job may still be reading an earlier one.
 pub(super) const VIEWS_KEPT: usize = 4;
 
 /// Marker file in the views directory. It exists from just before a switch until all links are in
@@ -27,43 +27,33 @@ impl GroupDirectory {
         tree: &Path,
         link_mode: LinkMode,
     ) -> io::Result<()> {
+        self.with_layout_for(link_mode)?.lock()?.publish(release, tree, link_mode)
+    }
+
+    /// Builds the current view anew, unless `release` has left it meanwhile.
+    pub(crate) fn publish_again(
+        &self,
+        release: ReleaseId,
+        tree: &Path,
+        link_mode: LinkMode,
+    ) -> io::Result<()> {
         let locked = self.lock()?;
-        locked.repair()?;
-        if let Err(blocker) = locked.check_switch(tree, link_mode) {
-            // Rolling back after a blocked switch must succeed.
-            let is_current = locked.current().is_some_and(|it| it.release == release);
-            return if is_current { locked.ensure_links(link_mode) } else { Err(blocker) };
+        match locked.current().is_some_and(|view| view.release == release) {
+            true => locked.publish(release, tree, link_mode),
+            false => Ok(()),
         }
-        let view = View { number: locked.next_number()?, release };
-        locked.warn_on_error(
-            "the owner or mode does not hold for its data",
-            locked.propagate_permissions(),
-        );
-        locked.absorb_replaced_links(view.number);
-        if !locked.has_disk_space() {
-            locked.clean_up(view, tree, CleanupPhase::BeforeSwitch);
-        }
-        let target = match locked.make_view(view, tree, link_mode) {
-            Ok(()) => view,
-            Err(error) => locked.fall_back_to_earlier_view(release, error)?,
-        };
-        fs_step::write(&locked.views.join(LINKING_MARKER), b"")?;
-        locked.set_current(target)?;
-        locked.ensure_links(link_mode)?;
-        locked.views.sync()?;
-        locked.warn_on_error(
-            "users' files stay in the hidden directory",
-            locked.move_to_user_data(view.number),
-        );
-        locked.clean_up(view, tree, CleanupPhase::AfterSwitch);
-        Ok(())
     }
 
     /// Completes a switch that a crash may have interrupted.
     pub(crate) fn ensure_links(&self, link_mode: LinkMode) -> io::Result<()> {
         let locked = self.lock()?;
         locked.repair()?;
-        locked.ensure_links(link_mode)
+        // A directory changes its layout only in a switch.
+        locked.ensure_links(match link_mode {
+            _ if self.is_stable() => LinkMode::Stable,
+            LinkMode::Stable => LinkMode::Whole,
+            link_mode => link_mode,
+        })
     }
 
     /// Returns whether the current view belongs to `release`, and still exists.
@@ -73,11 +63,61 @@ impl GroupDirectory {
 }
 
 impl LockedDirectory<'_> {
+    fn publish(&self, release: ReleaseId, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
+        self.repair()?;
+        let (previous, is_stable) = (self.current(), self.directory.is_stable());
+        if let Err(blocker) = self.check_switch(tree, link_mode) {
+            // Rolling back after a blocked switch must succeed.
+            let is_current = previous.is_some_and(|it| it.release == release);
+            return if is_current { self.ensure_links(link_mode) } else { Err(blocker) };
+        }
+        let view = View { number: self.next_number()?, release };
+        self.warn_on_error(
+            "the owner or mode does not hold for its data",
+            self.propagate_permissions(),
+        );
+        self.absorb_replaced_links(view.number);
+        if is_stable || !self.has_disk_space() {
+            self.clean_up(view, tree, CleanupPhase::BeforeSwitch);
+        }
+        let target = match self.make_view(view, tree, link_mode) {
+            Ok(()) => view,
+            Err(error) => self.fall_back_to_earlier_view(release, error)?,
+        };
+        if is_stable {
+            if previous.is_none() {
+                self.link_earlier_files()?;
+            }
+            self.link_entries_ahead(target)?;
+        }
+        fs_step::write(&self.views.join(LINKING_MARKER), b"")?;
+        self.set_current(target)?;
+        self.ensure_links(link_mode)?;
+        if is_stable {
+            self.warn_on_error(
+                "watchers may miss the release",
+                self.notify_watchers(previous, target),
+            );
+        }
+        self.views.sync()?;
+        self.warn_on_error(
+            "users' files stay in the hidden directory",
+            self.move_to_user_data(view.number),
+        );
+        // The search for edits may read a whole model, so it runs in the background there.
+        if !is_stable {
+            self.clean_up(view, tree, CleanupPhase::AfterSwitch);
+        }
+        Ok(())
+    }
+
     /// Creates any missing links from the directory to the current view.
     pub(super) fn ensure_links(&self, link_mode: LinkMode) -> io::Result<()> {
         match link_mode {
             LinkMode::Whole => self.replace_with_link()?,
-            LinkMode::Entries => self.link_entries(self.views.join(LINKING_MARKER).exists())?,
+            LinkMode::Entries | LinkMode::Stable => {
+                self.link_entries(self.views.join(LINKING_MARKER).exists())?
+            }
         }
         self.views.remove_all(LINKING_MARKER)
     }

@@ -15,7 +15,7 @@ use std::process::Command;
 use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
 use super::locked::LockedDirectory;
-use super::record::{read_uncached, walk};
+use super::record::{read_content, walk};
 use super::{GroupDirectory, LOCAL_FILES, database, fs_step};
 use baton_api::text::list_paths;
 use baton_base::collect::CollectTree as _;
@@ -108,8 +108,15 @@ impl LockedDirectory<'_> {
         Err(io::Error::other(format!("{} has no free place", self.directory.user_data.display())))
     }
 
-    /// Moves an entry of `dir` into a `before-N` archive. `path` is the entry's path relative to
-    /// the group's directory.
+    /// Returns the kind of archive for entries that are in a release's way. A stable directory has had
+    /// none since its first switch, so somebody has written them since.
+    pub(super) fn displaced_kind(&self) -> ArchiveKind {
+        let is_edit = self.directory.is_stable() && self.current().is_some_and(|it| it.number > 1);
+        if is_edit { ArchiveKind::Edited } else { ArchiveKind::Displaced }
+    }
+
+    /// Moves an entry of `dir` into an archive. `path` is the entry's path relative to the group's
+    /// directory.
     pub(super) fn move_aside(
         &self,
         dir: &DirHandle,
@@ -130,7 +137,7 @@ impl LockedDirectory<'_> {
             result => result,
         };
         archived_files.insert((
-            self.archive(ArchiveKind::Displaced, number, path, put, None)?,
+            self.archive(self.displaced_kind(), number, path, put, None)?,
             path.to_owned(),
         ));
         Ok(())
@@ -154,8 +161,8 @@ impl LockedDirectory<'_> {
                 String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             ));
         }
-        let verify_copy = |location: &Path, path: PathBuf| match read_uncached(location)?
-            == read_uncached(&staging_dir.join(&path))?
+        let verify_copy = |location: &Path, path: PathBuf| match read_content(location)?
+            == read_content(&staging_dir.join(&path))?
         {
             true => Ok(()),
             false => Err(io::Error::other(format!(
@@ -236,6 +243,9 @@ impl LockedDirectory<'_> {
     /// paths stay reachable at their old location, which older versions of baton and task units
     /// use.
     pub(super) fn move_to_user_data(&self, number: u64) -> io::Result<()> {
+        if self.directory.is_stable() {
+            self.prune_earlier_files()?;
+        }
         for archive_number in displaced_archive_numbers(&self.views.path()) {
             let user_data = self.open_user_data()?;
             let mut candidate_names = (archive_number..archive_number + TRIES_MAX)
@@ -243,10 +253,19 @@ impl LockedDirectory<'_> {
             let to = candidate_names
                 .find(|it| !user_data.join(it).exists())
                 .ok_or(ErrorKind::AlreadyExists)?;
-            fs_step::rename(
-                &self.views.join(ArchiveKind::Displaced.name(archive_number)),
-                &user_data.join(to),
-            )?;
+            let archive = self.views.join(ArchiveKind::Displaced.name(archive_number));
+            let names = DirHandle::open(&archive)?.names()?;
+            match fs_step::rename(&archive, &user_data.join(&to)) {
+                // A stable directory may be a mount point.
+                Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                    let name = ArchiveKind::Displaced.name(archive_number);
+                    self.move_by_copy(&self.views, name.as_ref(), &user_data.join(&to))?
+                }
+                result => result?,
+            }
+            let archive = self.directory.user_data.join(to);
+            let files = names.into_iter().map(|name| (archive.clone(), name.into()));
+            self.report_archived(ArchiveKind::Displaced, &files.collect_set());
         }
         let local_dir = self.views.join(LOCAL_FILES);
         // A symlink there is either baton's, or belongs to a tool that manages its files itself.

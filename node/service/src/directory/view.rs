@@ -18,7 +18,7 @@ use super::copy::CopiedEntries;
 use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
-use super::record::{EntryContent, ViewRecord, record_key, walk};
+use super::record::{EntryContent, ViewRecord, read_content, record_key, walk};
 use super::{LOCAL_FILES, LinkMode, NEW, fs_step, writable};
 use baton_files::access::FileAccess;
 use baton_host::acl::{self, OtherUsers};
@@ -27,6 +27,13 @@ use baton_release::manifest::EntryKind;
 /// Minimum disk space assumed for a view. Besides the release, a view has a record, and may have
 /// static files of other releases.
 const VIEW_BYTES_MIN: u64 = 256 * 1024 * 1024;
+
+/// The file that is served at the path of a new one.
+pub(super) struct ServedFile<'a> {
+    pub path: PathBuf,
+    /// Content of the new file; `None` if the served one is known to differ.
+    pub content_if_equal: Option<&'a EntryContent>,
+}
 
 impl LockedDirectory<'_> {
     /// Builds and syncs a view of the files in `tree`. After a failure, the partial view is
@@ -55,11 +62,12 @@ impl LockedDirectory<'_> {
         let (directory, served_dir, view_root) =
             (self.directory, self.open_served()?, self.views.join(NEW));
         let mut permissions = match directory.is_link() && self.current().is_some() {
+            _ if directory.is_stable() => self.stable_permissions()?,
             true => served_dir.permissions()?,
             false => self.open_local_files()?.permissions()?.read_only(),
         };
         // If the directory above decides who gets in, the view must not keep any of them out.
-        let is_fenced = self.views.permissions()?.mode & 0o007 == 0;
+        let is_fenced = self.views.permissions()?.mode & 0o007 == 0 && directory.owner.is_none();
         let readers = if is_fenced { acl::readers(&directory.views) } else { BTreeSet::new() };
         if !readers.is_empty() {
             permissions.mode |= 0o055;
@@ -72,7 +80,7 @@ impl LockedDirectory<'_> {
         };
         let local_dir = match link_mode {
             LinkMode::Whole => directory.views.join(LOCAL_FILES),
-            LinkMode::Entries => directory.path.clone(),
+            LinkMode::Entries | LinkMode::Stable => directory.path.clone(),
         };
         let new_view = DirHandle::open(&view_root)?;
         for persisted_path in directory.outermost_persist_paths() {
@@ -185,7 +193,7 @@ impl LockedDirectory<'_> {
                 let to = parent.join(path.file_name().unwrap_or_default());
                 if to.symlink_metadata().is_err() {
                     copy_with_metadata(location, &to).inspect_err(|_| _ = fs::remove_file(&to))?;
-                    record.release_entries.insert(record_key(&path), self.hashes.content(&to)?);
+                    record.release_entries.insert(record_key(&path), read_content(&to)?);
                 }
                 Ok(())
             })?;
@@ -193,29 +201,31 @@ impl LockedDirectory<'_> {
         Ok(())
     }
 
-    /// Gives a file the modification time of `served_path` if the content is the same, and a later
-    /// time otherwise.
+    /// Gives a file the modification time of the served one if the content is the same, and a later
+    /// time otherwise. A file that `is_shared` with the store keeps a time that is late enough, because
+    /// the store would read it again after a change.
     pub(super) fn set_mtime(
         &self,
         (file, metadata): (&Path, &Metadata),
-        content: &EntryContent,
-        served_path: Option<PathBuf>,
+        served: Option<ServedFile<'_>>,
+        is_shared: bool,
     ) -> io::Result<()> {
-        let served_time_and_match = served_path.and_then(|path| {
+        let served_time_and_match = served.and_then(|ServedFile { path, content_if_equal }| {
             let entry = path.symlink_metadata().ok()?;
+            let matches = |content| self.hashes.matches(&path, &entry, content).unwrap_or(false);
             let is_same = (entry.dev(), entry.ino()) == (metadata.dev(), metadata.ino())
-                || self.hashes.content_with_metadata(&path, &entry).is_ok_and(|it| it == *content);
+                || content_if_equal.is_some_and(matches);
             let target_metadata = if entry.is_symlink() { path.metadata().ok()? } else { entry };
             Some((target_metadata.modified().ok()?, is_same))
         });
-        let now = SystemTime::now();
+        let earliest = if is_shared { metadata.modified()? } else { SystemTime::now() };
         let time = match served_time_and_match {
             Some((time, true)) => time,
             // HTTP dates have a resolution of one second.
             Some((time, false)) => {
-                time.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
+                time.checked_add(Duration::from_secs(1)).map_or(earliest, |it| it.max(earliest))
             }
-            None => now,
+            None => earliest,
         };
         if metadata.modified()? == time {
             return Ok(());
@@ -227,23 +237,24 @@ impl LockedDirectory<'_> {
     /// Gives the files of an earlier view the times that a new copy would have.
     pub(super) fn refresh_mtimes(&self, view: View) -> io::Result<()> {
         let Some(current_view) = self.current().filter(|it| *it != view) else { return Ok(()) };
-        let served_dir = self.open(current_view)?;
+        let (served_dir, record) = (self.open(current_view)?, self.record(view));
         walk(&self.open(view)?, Path::new(""), &mut |location, path, metadata| {
-            let content @ EntryContent::File(_) =
-                self.hashes.content_with_metadata(location, metadata)?
-            else {
+            if !metadata.is_file() {
                 return Ok(());
-            };
+            }
             let parent = served_dir.open_subdir(path.parent().unwrap_or(&path)).ok();
-            let name = path.file_name().unwrap_or_default();
-            self.set_mtime((location, metadata), &content, parent.as_ref().map(|it| it.join(name)))
+            let served = parent.as_ref().map(|parent| ServedFile {
+                path: parent.join(path.file_name().unwrap_or_default()),
+                content_if_equal: record.as_ref().and_then(|it| it.contents(&path).next()),
+            });
+            self.set_mtime((location, metadata), served, false)
         })
     }
 }
 
 /// Copies a file with its owner, mode and time. Follows no symlink, because the owner could swap
 /// one in at any moment.
-fn copy_with_metadata(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn copy_with_metadata(from: &Path, to: &Path) -> io::Result<()> {
     fs_step::fault_point()?;
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let (mut from, mut to) =

@@ -39,6 +39,9 @@ impl LockedDirectory<'_> {
     /// Repairs the state left by a crash or a manual change: creates a missing directory, and
     /// reconnects the local files.
     pub(super) fn repair(&self) -> io::Result<()> {
+        if self.directory.is_stable() {
+            return Ok(());
+        }
         let (directory, local_dir, dir_path) =
             (self.directory, self.views.join(LOCAL_FILES), self.path());
         // A crash during an exchange may have left the directory's symlink here.

@@ -270,10 +270,10 @@ impl<S: Supervisor> InstanceTask<S> {
             ServiceAction::ShareAssets { old, new } => self.share_assets(old, new).await,
             ServiceAction::CheckRoom { release } => {
                 let launcher = self.context.launcher.clone();
-                let check = blocking(move || launcher.check_room(release));
-                self.report_when_done(
-                    async move { ServiceEvent::RoomChecked(release, check.await) },
-                );
+                let check = blocking(move || Ok(launcher.check_room(release)));
+                self.report_when_done(async move {
+                    ServiceEvent::RoomChecked(release, check.await.map_err(Into::into).flatten())
+                });
             }
             ServiceAction::CopyAhead { release } => self.prepare_in_background(release),
             ServiceAction::Balance(instruction) => {
@@ -621,6 +621,8 @@ mod tests {
             container: None,
             reload: Vec::new(),
             activate: None,
+            check: None,
+            owner: None,
             site: None,
             has_custom_directory: true,
             takes_group_env: false,

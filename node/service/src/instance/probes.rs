@@ -29,11 +29,20 @@ impl<S: Supervisor> InstanceTask<S> {
             let needs_user = matches!(readiness.probe, ReadinessProbe::Command(_))
                 || readiness.http_options.socket.is_some();
             let user = if needs_user { self.supervisor.process_user() } else { Ok(None) };
+            let consumer = self
+                .context
+                .launcher
+                .config
+                .has_consumer()
+                .then(|| (self.context.hooks.clone(), running.clone()));
             tokio::spawn(async move {
-                let result = match user {
+                let mut result = match user {
                     Ok(user) => prober.probe(&readiness, domain, (&tree, user, &secrets)).await,
                     Err(reason) => Err(reason.into()),
                 };
+                if let Some((hooks, launch)) = consumer.filter(|_| result.is_ok()) {
+                    result = hooks.check_consumer(&launch).await.map_err(ProbeFailure::Other);
+                }
                 let _ = results.send((release, result)).await;
             });
         }

@@ -78,7 +78,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
             let release = self.launcher.store.current(&self.launcher.link_name()).ok()??;
             return (!self.launcher.load(release).ok()?.kind.has_process()).then_some(release);
         }
-        let is_linked_by_group = directory.is_link() && self.launcher.has_run(&self.launcher.group);
+        let is_linked_by_group =
+            directory.shows_files() && self.launcher.has_run(&self.launcher.group);
         directory
             .current_release()
             .filter(|release| is_linked_by_group && directory.is_serving(*release))
@@ -126,7 +127,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
             Ok(launch)
         })
         .await?;
-        if self.linked_release().is_none() {
+        let (previous, link_mode) = (self.linked_release(), self.launcher.link_mode(&launch));
+        if previous.is_none() {
             self.retire_process().await?;
         }
         FileAccess::Private
@@ -144,8 +146,10 @@ impl<S: Supervisor> FilesSupervisor<S> {
             } else if let Err(error) = directory.link_previous_view() {
                 tracing::warn!(group = %launcher.group, %error, "pages that are loading during the switch will lack their files");
             }
-            let result = directory.publish(release, &tree, LinkMode::Whole);
-            directory.unlink_previous_view_later();
+            let result = directory.publish(release, &tree, link_mode);
+            if serves_previous {
+                directory.unlink_previous_view_later();
+            }
             result.map_err(directory.error_context())?;
             // PHP opens the database on each request, so on a busy site it may take several tries
             // to find it closed.
@@ -158,16 +162,34 @@ impl<S: Supervisor> FilesSupervisor<S> {
             launcher.separate_databases().map(|in_use| directory.report_in_use(&in_use))
         })
         .await?;
+        let result = self.activate(&launch, previous).await;
+        // Not earlier, because the consumer reads the previous files until it has been activated.
         self.launcher.directory_for(&launch).delete_old_views_later(&launch.tree);
+        result?;
+        std::fs::remove_file(&marker).map_err(|error| format!("{}: {error}", marker.display()))
+    }
+
+    /// Makes the programs that read the directory use the release that it now shows.
+    async fn activate(
+        &mut self,
+        launch: &Launch,
+        previous: Option<ReleaseId>,
+    ) -> Result<(), String> {
+        let release = launch.release;
         self.set_published(release);
-        self.inner.on_files_switched(&launch).await?;
+        self.inner.on_files_switched(launch).await?;
         // PHP may have another user now.
         self.set_published(release);
         for unit in &self.launcher.config.reload {
             reload(unit).await?;
         }
-        self.hooks.activate(&launch).await?;
-        std::fs::remove_file(&marker).map_err(|error| format!("{}: {error}", marker.display()))
+        let size_bytes =
+            self.launcher.store.manifest(release).map_err(|it| it.to_string())?.size_bytes();
+        self.hooks.activate(launch, size_bytes).await?;
+        let (directory, Some(previous)) = (self.launcher.directory(), previous) else {
+            return Ok(());
+        };
+        blocking(move || directory.check_left_behind(previous).map_err(|it| it.to_string())).await
     }
 
     /// Permanently stops the process of an earlier release.
@@ -207,6 +229,9 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
             Some(release) => {
                 self.set_published(release);
                 self.launcher.directory().unlink_previous_view_later();
+                if let Ok(tree) = self.launcher.store.tree(release) {
+                    self.launcher.directory().delete_old_views_later(&tree);
+                }
                 // An interrupted deployment may have moved the link, from which `baton run` takes
                 // its release.
                 if let Err(error) =
@@ -226,6 +251,8 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
             return self.switch(launch).await;
         }
         let directory = self.launcher.directory();
+        let directory =
+            directory.with_layout_for(LinkMode::Entries).map_err(directory.error_context())?;
         directory.undo_link().map_err(directory.error_context())?;
         self.published = None;
         self.inner.start(start, audience).await

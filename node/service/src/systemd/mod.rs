@@ -154,6 +154,12 @@ impl Systemd {
         self.get(&path, SERVICE, "NRestarts").await
     }
 
+    /// Returns whether a service is meant to end when it has done its work.
+    pub async fn is_oneshot(&mut self, unit: &str) -> Result<bool, SystemdError> {
+        let path = self.path(unit).await?;
+        Ok(self.get::<String>(&path, SERVICE, "Type").await? == "oneshot")
+    }
+
     /// Returns whether a service has exited, and systemd is waiting to restart it.
     async fn waits_for_restart(&mut self, path: &OwnedObjectPath) -> Result<bool, SystemdError> {
         let phase: String = self.get(path, UNIT, "SubState").await?;
@@ -242,7 +248,7 @@ impl Systemd {
 
     /// Resets a unit's failed state. systemd rejects this for a unit that is not loaded. That is
     /// fine, because such a unit has no failures.
-    async fn reset_failed(&mut self, unit: &str) -> Result<(), SystemdError> {
+    pub async fn reset_failed(&mut self, unit: &str) -> Result<(), SystemdError> {
         let reset = self.call(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await;
         reset.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
     }

@@ -18,6 +18,7 @@ use baton_mesh::swarm::{
     TransferEvent, WantedObject,
 };
 use baton_net::{BulkEvent, BulkFrame};
+use baton_release::header::SourceKind;
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
 
@@ -103,7 +104,7 @@ impl TestNode {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
-            is_plain: false,
+            source_kind: SourceKind::Project,
             known_releases: Vec::new(),
         };
         self.store.pack(&request, &|_| {}).unwrap()

@@ -209,7 +209,7 @@ impl ExpectedGroup {
             .filter(|(activation, config)| is_activation_outdated(group, config, activation));
         binaries
             .chain(php)
-            .chain(activation.map(|_| "directory or activate in node.toml"))
+            .chain(activation.map(|_| "directory, activate, check or owner in node.toml"))
             .map(str::to_owned)
             .chain(files.map(|file| file.display().to_string()))
             .collect()

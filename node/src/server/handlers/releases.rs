@@ -21,7 +21,7 @@ pub(crate) async fn seed(
     State(node): NodeExtractor,
     Body(body): Body<SeedRequest>,
 ) -> Reply<view::SeedResult> {
-    let SeedRequest { source, service, version, origin, build, job, is_plain } = body;
+    let SeedRequest { source, service, version, origin, build, job, source_kind } = body;
     seed_and_register(
         &node,
         SeedSpec {
@@ -31,7 +31,7 @@ pub(crate) async fn seed(
             origin,
             build,
             job: job.map(BuildJob),
-            is_plain,
+            source_kind,
             upload: None,
         },
     )

@@ -9,6 +9,7 @@ use baton_api::error::ApiError;
 use baton_api::upload::{REQUEST_BYTES_MAX, UploadRequest, UploadResponse};
 use baton_base::id::ReleaseId;
 use baton_host::store::ReleaseFile;
+use baton_release::header::SourceKind;
 use baton_release::header::{Header, ReadHeader as _};
 use baton_rollout::cluster::ClusterState;
 use baton_upload::UploadReceiver;
@@ -135,7 +136,7 @@ fn release_file_seed(source: std::path::PathBuf) -> SeedSpec {
         origin: None,
         build: None,
         job: None,
-        is_plain: false,
+        source_kind: SourceKind::Project,
         upload: None,
     }
 }

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use super::*;
 use crate::header::ReadHeader as _;
+use crate::header::SourceKind;
 use baton_base::id::Sequence;
 use baton_base::time::UnixTime;
 use baton_mesh::signed_header::SignedHeader;
@@ -107,7 +108,7 @@ fn header_for(manifest: &Manifest) -> Header {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
-        is_plain: false,
+        source_kind: SourceKind::Project,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

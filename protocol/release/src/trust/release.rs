@@ -152,6 +152,7 @@ fn verified_credential(
 
 #[cfg(test)]
 mod tests {
+    use crate::header::SourceKind;
     use proptest::prelude::*;
 
     use super::*;
@@ -175,7 +176,7 @@ mod tests {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

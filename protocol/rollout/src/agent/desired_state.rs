@@ -30,7 +30,7 @@ pub struct DesiredState {
     /// Last incarnation (run of the daemon) that the log has confirmed for the node; `None` while
     /// it is not a member.
     pub incarnation: Option<Incarnation>,
-    /// Releases that belong only to removed groups.
+    /// Releases that were removed from the mesh.
     pub abandoned_releases: Vec<ReleaseId>,
     /// Feature level of the mesh.
     pub level: Level,
@@ -51,7 +51,7 @@ pub struct DesiredState {
     pub histories: BTreeMap<GroupName, ReleaseHistory>,
     /// Releases that the node's groups run, roll out or may roll back to.
     pub required_releases: BTreeMap<ReleaseId, SignedHeader>,
-    /// Releases that were seeded for groups of the node before their first rollout.
+    /// Releases that were seeded for groups of the node.
     pub seeded_releases: Vec<SignedHeader>,
     /// Releases that predate this log. The node keeps those that it has, and gives them their new
     /// signatures.
@@ -209,7 +209,7 @@ impl DesiredState {
             }
         }
         self.assignments.insert(name.clone(), assignment);
-        self.seeded_releases.extend(cluster.seeded_release(group).map(|it| it.signed.clone()));
+        self.seeded_releases.extend(cluster.seeded_releases(group).map(|it| it.signed.clone()));
         let history = cluster.release_history(name).map(|history| (name.clone(), history));
         self.histories.extend(history);
     }

@@ -722,9 +722,11 @@ impl Agent {
         let sizes =
             self.release_manager.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
         let sizes = sizes.filter(|(id, _)| !needed.contains(id)).collect_map();
+        // A hotfix that a rollout needs goes before a release that was only seeded.
+        let floor = release.filter(|release| !needed.contains(release));
         let (mut evicted, mut freed) = (BTreeSet::new(), 0u64);
         for lowest_ranked in
-            self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != release)
+            self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != floor)
         {
             if freed >= missing_bytes {
                 break;
@@ -773,6 +775,9 @@ impl Agent {
             let [revision, overrides] = self.reported_settings.entry(instance.clone()).or_default();
             *if matches!(event, ServiceEvent::Overrides(_)) { overrides } else { revision } =
                 Some(event.clone());
+        }
+        if let ServiceEvent::RoomChecked(release, Err(failure)) = &event {
+            self.make_room(Some(*release), failure.missing_store_bytes);
         }
         let InstanceName { name, slot } = instance;
         if self.controllers.contains_key(&name) {

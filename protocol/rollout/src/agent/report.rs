@@ -472,7 +472,9 @@ mod tests {
         .map(|(name, report)| (name, codec::encode(&report)));
         let rules =
             baton_spec::site::SiteRules { open: vec!["a".to_owned()], ..Default::default() };
-        let values = Vec::from_iter(values.into_iter().chain([("Open", codec::encode(&rules))]));
+        let mut values =
+            Vec::from_iter(values.into_iter().chain([("Open", codec::encode(&rules))]));
+        values.extend(crate::cluster::tests::TestCluster::retention_encodings());
         assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::EIGHTH));
         crate::golden::assert_matches(
             "eighth.txt",

@@ -13,11 +13,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
 use baton_release::header::Header;
 
-/// Number of earlier releases that members keep for a rollback, besides the current one. This
-/// covers about a week of work, and the disks hold a few more releases anyway.
-pub(crate) const ROLLBACK_TARGETS_MAX: usize = 5;
-
-/// Maximum number of releases per service that are fetched or kept before they are rolled out.
+/// Maximum number of releases per service that are fetched or kept before they are rolled out,
+/// besides those that were seeded ahead.
 const PREFETCH_MAX: usize = 3;
 
 /// Releases that one group has had, according to the log.
@@ -28,21 +25,28 @@ pub struct ReleaseHistory {
     /// Highest sequence that a rollout completed. No older release can be rolled out for the first
     /// time.
     pub sequence: Option<Sequence>,
-    /// Releases that the group may roll back to, newest first.
+    /// Releases that wait for their rollouts, whatever their sequence. The oldest is first.
+    pub seeded_ahead: Vec<ReleaseId>,
+    /// Releases that the group keeps for a rollback, newest first.
     pub rollback_targets: Vec<ReleaseId>,
     /// Releases whose rollouts were rolled back.
     pub failed: BTreeSet<ReleaseId>,
 }
 
 impl ReleaseHistory {
-    pub fn for_group(group: &Group, service: ServiceName) -> Self {
+    /// `kept_count` includes the current release.
+    pub fn for_group(group: &Group, service: ServiceName, kept_count: u8) -> Self {
         let is_rolled_back =
             |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::RolledBack { .. });
         let failed = group.rollouts.iter().filter(is_rolled_back).map(|rollout| rollout.release);
         Self {
             service,
             sequence: group.sequence,
-            rollback_targets: group.rollback_candidates().collect(),
+            seeded_ahead: group.seeded_ahead.clone(),
+            rollback_targets: group
+                .rollback_candidates()
+                .take(usize::from(kept_count) - 1)
+                .collect(),
             failed: failed.collect_set(),
         }
     }
@@ -67,9 +71,9 @@ pub fn optional_releases<'a>(
 ) -> Vec<ReleaseId> {
     let has_failed = |release: &ReleaseId| histories.values().any(|it| it.failed.contains(release));
     let mut ranks_by_service: BTreeMap<&ServiceName, BTreeSet<_>> = BTreeMap::new();
-    let mut unlisted_releases = BTreeSet::new();
+    let mut unlisted_releases = BTreeMap::new();
     for (release, header) in local_releases {
-        unlisted_releases.insert(release);
+        unlisted_releases.insert(release, header.source_kind);
         // A node that only seeds for others has no group of that service.
         let is_only_seeded = histories.values().all(|history| history.service != header.service);
         if is_only_seeded || should_prefetch(histories, header) {
@@ -77,16 +81,22 @@ pub fn optional_releases<'a>(
             ranks_by_service.entry(&header.service).or_default().insert(rank);
         }
     }
-    let prefetched_ranks =
-        ranks_by_service.values().flat_map(|ranks| ranks.iter().rev().take(PREFETCH_MAX));
-    let (untried, rolled_back): (Vec<_>, Vec<_>) = prefetched_ranks.partition(|(good, ..)| *good);
-    let release = |(_, _, release): &(bool, Sequence, ReleaseId)| *release;
-    let rollback_targets =
-        histories.values().flat_map(|history| &history.rollback_targets).copied();
-    let ranked_releases = untried
-        .into_iter()
-        .map(release)
-        .chain(rollback_targets)
-        .chain(rolled_back.into_iter().map(release));
-    ranked_releases.filter(|release| unlisted_releases.remove(release)).collect() // each once, at its highest rank
+    let (mut untried, mut rolled_back) = (Vec::new(), Vec::new());
+    for ranks in ranks_by_service.values() {
+        let mut has_failed_release = false;
+        for &(is_untried, _, release) in ranks.iter().rev().take(PREFETCH_MAX) {
+            let is_plain = unlisted_releases.get(&release).is_some_and(|kind| kind.is_plain());
+            if is_untried {
+                untried.push(release);
+            // One failed model is enough for a second try, and three could fill the disk.
+            } else if !(core::mem::replace(&mut has_failed_release, true) && is_plain) {
+                rolled_back.push(release);
+            }
+        }
+    }
+    let seeded_ahead = histories.values().flat_map(|history| history.seeded_ahead.iter().rev());
+    let rollback_targets = histories.values().flat_map(|history| &history.rollback_targets);
+    let ranked_releases = seeded_ahead.chain(&untried).chain(rollback_targets).chain(&rolled_back);
+    // Each release is listed once, at its highest rank.
+    ranked_releases.copied().filter(|release| unlisted_releases.remove(release).is_some()).collect()
 }

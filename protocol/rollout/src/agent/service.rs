@@ -97,8 +97,8 @@ pub enum ServiceEvent {
     Outdated(Option<String>),
     /// Result of the hook that was started last; `Err` describes the problem.
     HookEnded(Result<(), String>),
-    /// Whether the group's directory has room for a release; `Err` says what is missing.
-    RoomChecked(ReleaseId, Result<(), String>),
+    /// Whether the group's directory can take a release.
+    RoomChecked(ReleaseId, Result<(), RoomFailure>),
     /// The process ended, and its supervisor has given up restarting it.
     GivenUp {
         /// Cause, with the last lines of output.
@@ -153,6 +153,20 @@ pub enum ServiceEvent {
     /// Whether a balancer checks the health path of the whole server, rather than that of a single
     /// slot.
     CheckedAsWhole(bool),
+}
+
+/// Reason why a group's directory cannot take a release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomFailure {
+    pub reason: String,
+    /// Bytes that are missing on a disk that holds the store, too; 0 for any other failure.
+    pub missing_store_bytes: u64,
+}
+
+impl From<String> for RoomFailure {
+    fn from(reason: String) -> Self {
+        Self { reason, missing_store_bytes: 0 }
+    }
 }
 
 /// Count of the established connections to a service.

@@ -33,6 +33,7 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 
 const RUNNING: ReleaseId = ReleaseId([7; 32]);
 
@@ -110,7 +111,7 @@ fn upgrade() -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
-        is_plain: false,
+        source_kind: SourceKind::Project,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

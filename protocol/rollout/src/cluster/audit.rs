@@ -13,6 +13,7 @@ use crate::cluster::departure::Departure;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group_removal::GroupRemoval;
 use crate::cluster::maintenance::WorkState;
+use crate::cluster::prefetch::ReleaseCommand;
 use crate::cluster::settings::SettingsCommand;
 use crate::cluster::settings::consistency::Consistency;
 use crate::cluster::signed_command::VerifiedCommand;
@@ -196,6 +197,9 @@ pub(super) fn describe(
         }
         ClusterCommand::Prefetch(request) => {
             (Some(&request.person), format!("seed a release for group {}", request.group))
+        }
+        ClusterCommand::RemoveRelease(ReleaseCommand { group, release, person }) => {
+            (Some(person), format!("remove release {} of group {group}", release.short()))
         }
         ClusterCommand::CatchUp(catch_up) => {
             let servers = Vec::from_iter(catch_up.servers.iter().map(node_name)).join(", ");

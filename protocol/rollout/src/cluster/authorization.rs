@@ -117,7 +117,9 @@ impl ClusterCommand {
             Self::Settings(SettingsCommand::Define(request)) => {
                 RequiredRole::Operator((!request.added.names_servers()).then_some(&request.group))
             }
-            Self::Prefetch(request) => RequiredRole::Operator(Some(&request.group)),
+            Self::Prefetch(request) | Self::RemoveRelease(request) => {
+                RequiredRole::Operator(Some(&request.group))
+            }
             Self::LimitRollback(request) => RequiredRole::Operator(Some(&request.group)),
             Self::RaiseLevel(LevelRaise { person: None, .. }) => RequiredRole::Voter,
             Self::Steer { group, rollout, stage, operation: order, .. } => {

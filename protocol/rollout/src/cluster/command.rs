@@ -26,7 +26,7 @@ use crate::cluster::maintenance::{MaintenanceKind, WorkState};
 use crate::cluster::observations::RolloutObservations;
 use crate::cluster::permit::{PermitKind, PermitPhase};
 use crate::cluster::policy::PolicyChange;
-use crate::cluster::prefetch::PrefetchCommand;
+use crate::cluster::prefetch::ReleaseCommand;
 use crate::cluster::rollback::RollbackLimitsCommand;
 use crate::cluster::rollout::HoldReason;
 use crate::cluster::settings::SettingsCommand;
@@ -293,8 +293,10 @@ pub enum ClusterCommand {
     Settings(#[serde(with = "Variant::<4>")] SettingsCommand),
     /// States that a balancer is off or not needed, or reports its certificates.
     Balancers(#[serde(with = "Variant::<5>")] BalancerCommand),
-    /// Lets a group fetch a release before its first rollout.
-    Prefetch(#[serde(with = "Variant::<7>")] PrefetchCommand),
+    /// Lets a group fetch a release ahead of its rollout.
+    Prefetch(#[serde(with = "Variant::<7>")] ReleaseCommand),
+    /// Deletes a release that is out of service.
+    RemoveRelease(#[serde(with = "Variant::<8>")] ReleaseCommand),
 }
 
 impl ClusterCommand {
@@ -314,7 +316,8 @@ impl ClusterCommand {
             | Self::TakeOver { person, .. }
             | Self::RemoveGroup(GroupRemoval::Order { person, .. })
             | Self::LimitRollback(RollbackLimitsCommand { person, .. })
-            | Self::Prefetch(PrefetchCommand { person, .. })
+            | Self::Prefetch(ReleaseCommand { person, .. })
+            | Self::RemoveRelease(ReleaseCommand { person, .. })
             | Self::Remove { person, .. }
             | Self::Balancers(
                 BalancerCommand::Off { person, .. } | BalancerCommand::Forget { person, .. },

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::retention::ROLLBACK_TARGETS_MAX;
 use crate::cluster::ClusterState;
 use crate::cluster::absence::ABSENT_AFTER_MIN;
 use crate::cluster::balancers::Balancers;
@@ -19,6 +18,7 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::health::GroupHealth;
 use crate::cluster::job::JobSchedule;
 use crate::cluster::policy::{Policy, PolicyChange, RolloutStrategy};
+use crate::cluster::prefetch::{KEEP_DEFAULT, KEEP_MAX};
 use crate::cluster::release::RegisteredRelease;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::settings::ReplicatedSettings;
@@ -86,6 +86,10 @@ pub struct Group {
     /// Release that was last seeded for the group while it had no service.
     #[serde(with = "Field::<7>")]
     pub seeded_release: Option<ReleaseId>,
+    /// Plain releases that were seeded ahead of their rollouts, oldest first. Each was newer than all
+    /// that the group had completed, and stays so until it is completed or removed.
+    #[serde(with = "Field::<8>")]
+    pub seeded_ahead: Vec<ReleaseId>,
 }
 
 /// State of a node as a member of a group.
@@ -183,6 +187,7 @@ impl Group {
             balancers: Balancers::default(),
             protects_databases: true,
             seeded_release: None,
+            seeded_ahead: Vec::new(),
         }
     }
 
@@ -279,7 +284,8 @@ impl Group {
     pub fn rollback_candidates(&self) -> impl Iterator<Item = ReleaseId> {
         let earlier_releases =
             self.completed.iter().rev().filter(|release| self.stable != Some(**release));
-        earlier_releases.take(ROLLBACK_TARGETS_MAX).copied()
+        let count = self.policy.keep_releases.unwrap_or_default().max(KEEP_DEFAULT) - 1;
+        earlier_releases.take(count.into()).copied()
     }
 
     /// Returns the release that a rollback of the last rollout leads to. A repeated rollback must
@@ -634,6 +640,9 @@ fn check_policy(policy: &Policy) -> Result<(), CommandRejection> {
     if policy.absent_after.duration().is_some_and(|time| time < ABSENT_AFTER_MIN) {
         let text = format!("absent_after is at least {ABSENT_AFTER_MIN:?}, or never");
         return Err(CommandRejection::Policy(text));
+    }
+    if policy.keep_releases.is_some_and(|count| !(1..=KEEP_MAX).contains(&count)) {
+        return Err(CommandRejection::Policy(format!("a group keeps 1 to {KEEP_MAX} releases")));
     }
     if policy.min_healthy.is_zero() && !policy.allow_unproven {
         let text = "min_healthy 0 takes a service's first good answer for a proof, and the next one is \

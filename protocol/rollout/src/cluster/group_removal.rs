@@ -79,7 +79,7 @@ impl ClusterState {
                 .rollouts
                 .iter()
                 .map(|rollout| rollout.release)
-                .chain(group.completed.clone())
+                .chain(group.completed.iter().chain(&group.seeded_ahead).copied())
                 .collect_set()
         };
         let releases_of_other_groups = self.groups.values().flat_map(releases_of).collect_set();
@@ -92,15 +92,20 @@ impl ClusterState {
                     && group.sequence < Some(header.sequence)
             };
             if !self.is_used(id) && !self.groups.values().any(could_get) {
-                self.releases.remove(&id);
-                self.abandoned_releases.push(id);
+                self.abandon_release(id);
             }
         }
+    }
+
+    /// Forgets a release, and makes all servers delete it.
+    pub(super) fn abandon_release(&mut self, id: ReleaseId) {
+        self.forget_release(id);
+        self.abandoned_releases.push(id);
         self.abandoned_releases
             .drain(..self.abandoned_releases.len().saturating_sub(ABANDONED_MAX));
     }
 
-    /// Returns the releases that were removed together with their groups.
+    /// Returns the releases that were removed, by themselves or together with their groups.
     pub fn abandoned_releases(&self) -> &[ReleaseId] {
         &self.abandoned_releases
     }

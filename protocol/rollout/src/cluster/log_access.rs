@@ -54,6 +54,17 @@ impl ClusterState {
         }
     }
 
+    /// Returns whether `holder` has a pass from a key that may manage `group`, and not only read its logs.
+    pub fn may_manage_with(
+        &self,
+        now: UnixTime,
+        holder: NodeId,
+        group: &GroupName,
+        pass: &LogAccessPass,
+    ) -> bool {
+        self.check_operator(now, self.signer_of(pass, holder, group).as_ref(), Some(group)).is_ok()
+    }
+
     fn signer_of(
         &self,
         pass: &LogAccessPass,

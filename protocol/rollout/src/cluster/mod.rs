@@ -329,6 +329,7 @@ impl ClusterState {
                 self.enroll(group, by, *release, *rollout)
             }
             ClusterCommand::Prefetch(command) => self.prefetch(command),
+            ClusterCommand::RemoveRelease(command) => self.remove_release(command),
             ClusterCommand::Register { header } => self.register(header, index, verified.at),
             ClusterCommand::SetCredential { credential, .. } => self.set_credential(credential),
             ClusterCommand::AnnounceToken { grant, .. } => self.announce_token(grant, verified.at),

@@ -7,7 +7,9 @@ use baton_base::id::ReleaseId;
 
 impl ClusterState {
     pub fn is_plain(&self, release: ReleaseId) -> bool {
-        self.releases.get(&release).is_some_and(|registered| registered.header.is_plain)
+        self.releases
+            .get(&release)
+            .is_some_and(|registered| registered.header.source_kind.is_plain())
     }
 
     /// Returns whether the log allows a plain release for a group. In a group of a kind, or after a

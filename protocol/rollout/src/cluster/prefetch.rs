@@ -1,4 +1,4 @@
-//! Which groups fetch a release before any rollout needs it.
+//! Which releases a group fetches before any rollout needs them, and how many it keeps afterwards.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,12 +8,26 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::release::RegisteredRelease;
 use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
+use baton_base::level::Level;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Scope;
+use baton_release::header::Header;
 
-/// Command that lets a group without a service fetch a release. It binds the group to nothing.
+/// Releases that a group keeps, with the current one. This covers about a week of work.
+pub const KEEP_DEFAULT: u8 = 6;
+
+/// The same for plain releases, each of which may be as large as a disk.
+pub const KEEP_PLAIN_DEFAULT: u8 = 2;
+
+/// Half of the releases that the mesh remembers of a service.
+pub const KEEP_MAX: u8 = 32;
+
+/// Releases that are seeded ahead for one group. One more makes the oldest an ordinary release.
+pub const SEEDED_AHEAD_MAX: usize = 16;
+
+/// Command about one release of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrefetchCommand {
+pub struct ReleaseCommand {
     pub group: GroupName,
     pub release: ReleaseId,
     pub person: String,
@@ -46,14 +60,32 @@ impl ClusterState {
             && allowed_groups.iter().any(|group| self.expected_service(group).as_ref() == service)
     }
 
+    /// Returns the releases that the members of a group fetch because they were seeded for it.
+    pub fn seeded_releases(&self, group: &Group) -> impl Iterator<Item = &RegisteredRelease> {
+        let ahead = group.seeded_ahead.iter().filter_map(|release| self.releases.get(release));
+        ahead.chain(self.seeded_release(group))
+    }
+
+    /// Returns how many completed releases the members of a group keep, with the current one.
+    pub fn kept_release_count(&self, group: &Group) -> u8 {
+        // Below that level, no admin could ask for more.
+        let is_plain = self.level >= Level::EIGHTH
+            && group.stable.is_some_and(|release| self.is_plain(release));
+        let default = if is_plain { KEEP_PLAIN_DEFAULT } else { KEEP_DEFAULT };
+        group.policy.keep_releases.unwrap_or(default)
+    }
+
     pub fn release_history(&self, name: &GroupName) -> Option<ReleaseHistory> {
-        Some(ReleaseHistory::for_group(self.groups.get(name)?, self.expected_service(name)?))
+        let group = self.groups.get(name)?;
+        let count = self.kept_release_count(group);
+        Some(ReleaseHistory::for_group(group, self.expected_service(name)?, count))
     }
 
     /// Returns whether the members of a group fetch a registered release, or have it already.
     pub fn is_fetched_by(&self, name: &GroupName, release: ReleaseId) -> bool {
         let is_in_use = self.groups.get(name).is_some_and(|group| {
             group.stable == Some(release)
+                || group.seeded_ahead.contains(&release)
                 || group.active_rollout().is_some_and(|rollout| rollout.release == release)
         });
         let history_and_release = self.release_history(name).zip(self.releases.get(&release));
@@ -61,14 +93,50 @@ impl ClusterState {
             || history_and_release.is_some_and(|(history, it)| history.can_roll_out(&it.header))
     }
 
+    /// Lets a group fetch a release. This binds a group without a service to nothing.
     pub(super) fn prefetch(
         &mut self,
-        PrefetchCommand { group, release, .. }: &PrefetchCommand,
+        ReleaseCommand { group: name, release, .. }: &ReleaseCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        if !self.releases.contains_key(release) {
-            return Err(CommandRejection::Unknown(format!("release {release}")));
+        let (header, group) = (&self.registered(*release)?.header, self.group(name)?);
+        // A release that is too old already gains nothing by being seeded, or it could be replayed.
+        let is_ahead = self.level >= Level::EIGHTH
+            && header.source_kind.is_plain()
+            && group.service.as_ref().is_none_or(|service| *service == header.service)
+            && group.sequence < Some(header.sequence);
+        let group = self.group_mut(name)?;
+        group.seeded_release = Some(*release);
+        if is_ahead && !group.seeded_ahead.contains(release) {
+            group.seeded_ahead.push(*release);
+            group.seeded_ahead.drain(..group.seeded_ahead.len().saturating_sub(SEEDED_AHEAD_MAX));
         }
-        self.group_mut(group)?.seeded_release = Some(*release);
-        Ok(vec![ClusterEvent::GroupChanged(group.clone())])
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    /// Takes a release from a group. The mesh forgets it, unless another group has had it or awaits it.
+    pub(super) fn remove_release(
+        &mut self,
+        ReleaseCommand { group: name, release, .. }: &ReleaseCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let Header { service, version, .. } = &self.registered(*release)?.header;
+        let keeps = |group: &Group| {
+            group.completed.contains(release) || group.seeded_ahead.contains(release)
+        };
+        let is_shared = self.groups.iter().any(|(other, group)| other != name && keeps(group));
+        let is_seeded = self.group(name)?.seeded_ahead.contains(release);
+        let refusal = match self.expected_service(name) {
+            _ if self.is_used(*release) && !(is_seeded && is_shared) => Some("is in use"),
+            _ if is_seeded => None,
+            Some(own) if own == *service => is_shared.then_some("is kept by another group"),
+            _ => Some("is of another service than the group"),
+        };
+        if let Some(reason) = refusal {
+            return Err(CommandRejection::InvalidState(format!("{service} {version} {reason}")));
+        }
+        self.group_mut(name)?.seeded_ahead.retain(|seeded| seeded != release);
+        if !is_shared {
+            self.abandon_release(*release);
+        }
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 }

@@ -40,6 +40,10 @@ impl ClusterState {
         self.releases.values().find(has_version).map(|release| release.signed.id())
     }
 
+    pub(super) fn registered(&self, id: ReleaseId) -> Result<&RegisteredRelease, CommandRejection> {
+        self.releases.get(&id).ok_or_else(|| CommandRejection::Unknown(format!("release {id}")))
+    }
+
     pub(super) fn register(
         &mut self,
         signed: &SignedHeader,
@@ -111,7 +115,10 @@ impl ClusterState {
         // rollback targets of production.
         let is_kept = |id: ReleaseId| {
             self.level >= Level::EIGHTH
-                && self.groups.values().any(|group| group.rollback_candidates().any(|it| it == id))
+                && self.groups.values().any(|group| {
+                    group.seeded_ahead.contains(&id)
+                        || group.rollback_candidates().any(|it| it == id)
+                })
         };
         let oldest = unused_releases
             .min_by_key(|(id, release)| (is_kept(**id), release.registered_at))
@@ -119,11 +126,16 @@ impl ClusterState {
         let oldest = oldest.ok_or_else(|| {
             CommandRejection::Limit(format!("{service} has {RELEASES_PER_SERVICE} releases in use"))
         })?;
-        self.releases.remove(&oldest);
-        for group in self.groups.values_mut() {
-            group.completed.retain(|release| *release != oldest);
-        }
+        self.forget_release(oldest);
         Ok(())
+    }
+
+    pub(super) fn forget_release(&mut self, id: ReleaseId) {
+        self.releases.remove(&id);
+        for group in self.groups.values_mut() {
+            group.completed.retain(|release| *release != id);
+            group.seeded_ahead.retain(|release| *release != id);
+        }
     }
 
     pub(super) fn is_used(&self, release: ReleaseId) -> bool {

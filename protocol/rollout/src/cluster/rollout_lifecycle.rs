@@ -21,6 +21,7 @@ use crate::cluster::signed_command::VerifiedCommand;
 use crate::cluster::task::TaskOutcome;
 use crate::fix::{Explanation, Fix, explain};
 use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId, ServiceName};
+use baton_base::level::Level;
 use baton_base::limits::ROLLOUT_HISTORY;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
@@ -261,9 +262,7 @@ impl ClusterState {
         if group.generation != new_rollout.expected_generation {
             return Err(CommandRejection::Stale(group.generation));
         }
-        let release = self.releases.get(&new_rollout.release);
-        let release = release
-            .ok_or_else(|| CommandRejection::Unknown(format!("release {}", new_rollout.release)))?;
+        let release = self.registered(new_rollout.release)?;
         let header = &release.header;
         self.check_service((&new_rollout.group, group), release)?;
         self.check_cap(group, new_rollout)?;
@@ -286,7 +285,18 @@ impl ClusterState {
         if header.expires.is_some_and(|expires| expires <= now) {
             return Err(CommandRejection::ReleaseExpired);
         }
-        if group.sequence.is_some_and(|highest_sequence| header.sequence <= highest_sequence) {
+        if self.level >= Level::EIGHTH
+            && header.source_kind.is_plain()
+            && !self.allows_plain_release(group)
+        {
+            return Err(CommandRejection::Policy(format!(
+                "{} has no baton.toml, and {} runs a service. Deploy it to a group with only a --directory",
+                header.version, new_rollout.group
+            )));
+        }
+        if Some(header.sequence) <= group.sequence
+            && !group.seeded_ahead.contains(&new_rollout.release)
+        {
             let has_failed = group.rollouts.iter().any(|rollout| {
                 rollout.release == new_rollout.release
                     && matches!(rollout.phase, RolloutPhase::RolledBack { .. })
@@ -537,6 +547,7 @@ impl ClusterState {
         (group.stable, group.can_switch_files) = (Some(release), switches_files);
         group.completed.retain(|earlier| *earlier != release);
         group.completed.push(release);
+        group.seeded_ahead.retain(|seeded| *seeded != release);
         group.sequence = group.sequence.max(sequence);
         group.complete_settings();
         self.end(name, RolloutPhase::Done, now)

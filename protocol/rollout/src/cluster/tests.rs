@@ -39,6 +39,7 @@ use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
 use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_spec::task::TaskSummary;
 
 /// A cluster state with one group, and helpers that sign and apply commands.
@@ -221,7 +222,7 @@ impl TestCluster {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
-            is_plain: false,
+            source_kind: SourceKind::Project,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

@@ -1,4 +1,4 @@
-//! Rejects a rollback to a release that no member has any more.
+//! Rejects a rollout of a release that no member has any more.
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
@@ -8,8 +8,20 @@ use crate::fix::Fix;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
+/// Whether servers may have deleted a release that awaits its rollout. The seed of any other release
+/// has it, even if its report is still on the way.
+fn may_be_pruned(cluster: &ClusterState, release: &RegisteredRelease) -> bool {
+    let (id, header) = (release.signed.id(), &release.header);
+    let is_later = |other: &RegisteredRelease| {
+        other.header.service == header.service && other.registered_at > release.registered_at
+    };
+    header.source_kind.is_plain()
+        && (cluster.releases().values().any(is_later)
+            || cluster.groups().values().any(|group| group.seeded_ahead.contains(&id)))
+}
+
 impl Coordinator {
-    /// Returns why a command must be rejected: it rolls back to a release that no member has, so
+    /// Returns why a command must be rejected: it names a release that no member has, so
     /// the rollout would wait forever.
     ///
     /// # Errors
@@ -22,8 +34,8 @@ impl Coordinator {
     ) -> Result<Option<String>, String> {
         let ClusterCommand::CreateRollout(new_rollout) = command else { return Ok(None) };
         let release = cluster.releases().get(&new_rollout.release);
-        let Some(release) = release.filter(|_| {
-            new_rollout.direction == RolloutDirection::Back
+        let Some(release) = release.filter(|release| {
+            (new_rollout.direction == RolloutDirection::Back || may_be_pruned(cluster, release))
                 && !self.is_staged_anywhere(new_rollout.release)
         }) else {
             return Ok(None);

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use super::Fix;
 
 /// Starts of the commands that affect the machine on which they run. On a laptop, they need `--ssh`.
-const PER_SERVER: [&str; 12] = [
+const PER_SERVER: [&str; 11] = [
     "config ",
     "follow",
     "guard",
@@ -14,7 +14,6 @@ const PER_SERVER: [&str; 12] = [
     "lb ",
     "leave",
     "migrate",
-    "release scrub",
     "server prepare",
     "unadopt",
     "unfollow",

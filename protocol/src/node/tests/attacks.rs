@@ -33,6 +33,7 @@ use baton_mesh::trust::token::{
 };
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
 use baton_rollout::agent::service::ServiceEvent;
@@ -113,7 +114,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
-        is_plain: false,
+        source_kind: SourceKind::Project,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

@@ -28,6 +28,91 @@ fn start_infer(server: &LabServer) {
     server.wait_for("curl -s localhost:9000");
 }
 
+/// Server that loads its model at its start, and answers with it.
+const LLM_SERVER: &str = "FROM scratch\nCOPY busybox /\nCOPY --chown=1000 www /www\n\
+    CMD [\"/busybox\", \"sh\", \"-c\", \"trap exit TERM; /busybox cp /model/model.gguf /www/health || exit; \
+    /busybox httpd -f -p 8080 -h /www & wait\"]";
+
+fn follow_container_sections(lab: &Lab, reader: &mut PageReader<'_>) {
+    let page = read_guide_page("files");
+    let create = page.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();
+    for server in [&lab["gpu1"], &lab["gpu2"]] {
+        server.start_engine("docker", false);
+        server.put_file("/root/image/Dockerfile", LLM_SERVER);
+        server.output("cd /root/image && mkdir www && touch www/health && cp /bin/busybox . && docker build -q -t llm-server .");
+        server.output(create);
+    }
+    let loaded = || lab[LAPTOP].output("for n in 1 2; do curl -s gpu$n:8080/health; done");
+    run_on_laptop(
+        lab,
+        "mkdir snapshot && printf C >blob && chmod 600 blob && ln -s ../blob snapshot/model.gguf",
+        0,
+    );
+    reader.run_through("deploy ./snapshot");
+    assert_eq!(loaded(), "CC");
+
+    lab["gpu3"].output("mkdir /srv/www && printf D >/srv/www/model.gguf && systemd-run busybox httpd -f -p 81 -h /srv/www");
+    let variables = "MODEL_URL='http://gpu3:81/model.gguf?signature=hunter2' MODEL_SHA256=$(printf D | sha256sum | cut -c-64)";
+    reader
+        .advance_to("MODEL_URL")
+        .run_wrapped(lab, &format!("{variables}; {{}} 2>&1"))
+        .assert_code(0);
+    assert_eq!(loaded(), "DD");
+    for name in ["gpu1", "gpu2", "gpu3"] {
+        lab[name].output(
+            "! { journalctl; grep -rsa '' /var/lib/baton; } | grep -a 'signature=hunter[2]'",
+        );
+    }
+
+    lab["gpu2"].output("printf X >/srv/llm/model.gguf");
+    reader.run_through("release scrub");
+    assert_eq!(lab["gpu2"].output("docker exec llm /busybox cat /model/model.gguf"), "D");
+}
+
+/// Its reload succeeds at once, and it dies two seconds later if the model is bad.
+const LATE_FAILURE: &str = "trap 'sleep 2; grep -q good /srv/model/model || { echo unknown tensor layout; sleep 1; exit 1; }' HUP
+while :; do sleep 0.2; done";
+
+#[test]
+fn consumer_that_dies_after_its_reload_or_keeps_the_old_file_rolls_the_group_back() {
+    let Some(lab) = Lab::start([LAPTOP, "gpu1"]) else { return };
+    lab.set_up_laptop_with_servers(&["gpu1"]);
+    let server = &lab["gpu1"];
+    server.put_file("/opt/infer", LATE_FAILURE);
+    server.put_file(
+        "/etc/systemd/system/infer.service",
+        "[Service]\nExecStart=bash /opt/infer\nExecReload=kill -HUP $MAINPID\n",
+    );
+    server.output("systemctl start infer");
+    let deploy = |version: &str, code| {
+        run_on_laptop(
+            &lab,
+            &format!("echo {version} >model; baton deploy model -g models --version {version}"),
+            code,
+        )
+    };
+    run_on_laptop(
+        &lab,
+        "baton init acme --with dev@gpu1 &&
+        baton group create models --servers gpu1 --directory /srv/model --activate 'systemctl reload infer' --yes",
+        0,
+    );
+    deploy("good", 0);
+    let output = deploy("bad", 3);
+    assert!(
+        output.contains("infer.service has failed") && output.contains("unknown tensor layout"),
+        "{output}"
+    );
+    server.output("systemctl is-active infer && grep good /srv/model/model");
+
+    server.output("systemd-run -u mounter -p BindReadOnlyPaths=/srv/model/model:/opt/infer -p Type=exec sleep 600");
+    let output = deploy("good-2", 3);
+    assert!(output.contains("has mounted /srv/model/model of the previous release"), "{output}");
+
+    server.output("systemctl stop infer");
+    server.wait_for("baton status | grep 'infer.service has ended'");
+}
+
 #[test]
 fn model_is_activated_in_stages_and_a_fourth_server_joins_by_configuration() {
     let servers = ["gpu1", "gpu2", "gpu3", "gpu4"];
@@ -53,6 +138,8 @@ fn model_is_activated_in_stages_and_a_fourth_server_joins_by_configuration() {
     assert_eq!(loaded(), "AAA");
     output += &reader.run_through("baton deploy");
     assert_eq!(loaded(), "BBB");
+
+    follow_container_sections(&lab, &mut reader);
 
     let mut reader = PageReader::new(&lab, "join");
     let token = reader.advance_to("baton token").run(&lab).assert_code(0).stdout;

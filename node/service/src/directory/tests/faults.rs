@@ -14,6 +14,8 @@ pub(super) enum Fault {
 
 thread_local! {
     static FAULT: Cell<Option<Fault>> = const { Cell::new(None) };
+    /// Whether the test has a file system of its own, which is really synced.
+    pub(in super::super) static HAS_OWN_DISK: Cell<bool> = const { Cell::new(false) };
     static WAS_TRIGGERED: Cell<bool> = const { Cell::new(false) };
 }
 

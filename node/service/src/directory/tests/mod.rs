@@ -2,6 +2,7 @@
 
 pub(super) mod faults;
 mod sequences;
+mod stable;
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 
@@ -457,14 +458,14 @@ fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
     cache.read((&logo.metadata().unwrap()).into(), || Ok(blake3::hash(b"logo"))).unwrap();
     (2..=7).for_each(|number| server.publish(number, LinkMode::Whole));
     assert_eq!(server.read("shop/logo").unwrap(), "rot!", "the file was read");
-    let differences = server.directory.scrub(&mut |_| {}).unwrap();
+    let differences = server.directory.scrub(None, &mut |_| {}).unwrap();
     assert_eq!(differences.first_still_modified(), Some(logo.clone()));
     server.publish(8, LinkMode::Whole);
     assert_eq!(differences.first_still_modified(), None);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
 
     edit("logo");
-    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_still_modified(), None);
+    assert_eq!(server.directory.scrub(None, &mut |_| {}).unwrap().first_still_modified(), None);
     edit("mine");
     server.publish(9, LinkMode::Whole);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
@@ -475,7 +476,7 @@ fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
     fs::set_permissions(&server.directory.path, open).unwrap();
     fs::remove_file(&logo).unwrap();
     assert_eq!(
-        server.directory.scrub(&mut |_| {}).unwrap().first_still_modified(),
+        server.directory.scrub(None, &mut |_| {}).unwrap().first_still_modified(),
         Some(logo.clone())
     );
 }

@@ -25,12 +25,14 @@ const PATHS: [&str; 9] = [
 /// Paths that are added to and removed from `persist`.
 const PERSIST_PATHS: [&str; 5] = ["public/uploads", ".env", "db.sqlite3", "docs", "cache/a"];
 
+const LINK_MODES: [LinkMode; 3] = [LinkMode::Whole, LinkMode::Entries, LinkMode::Stable];
+
 #[derive(Clone, Debug)]
 enum Step {
     /// Deployment of a release, or a rollback to it.
     Deploy(u8, Option<Fault>),
-    /// Toggles between files-only releases and releases with a process.
-    ChangeKind,
+    /// Changes to another kind of release.
+    ChangeKind(LinkMode),
     Persist(&'static str),
     /// Start of the daemon.
     Restart(Option<Fault>),
@@ -55,7 +57,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::Deploy(release, fault)),
         8 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::PrepareDraft(release, fault)),
-        1 => Just(Step::ChangeKind),
+        2 => prop::sample::select(&LINK_MODES[..]).prop_map(Step::ChangeKind),
         2 => prop::sample::select(&PERSIST_PATHS[..]).prop_map(Step::Persist),
         1 => fault().prop_map(Step::Restart),
         4 => path().prop_map(Step::Append),
@@ -83,19 +85,22 @@ impl Scenario {
         let persist = PERSIST_PATHS.map(PathBuf::from);
         let directory = GroupDirectory::new(&root.path().join("www/shop"), &persist[..3]);
         let mut run = Self { root, directory, linking, written: Vec::new() };
-        for (number, path) in
-            (1..4).flat_map(|number| PATHS[..4].iter().map(move |it| (number, it)))
-        {
-            let file = run.tree(number).join(path);
-            fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(
-                file,
-                if *path == "logo" { "logo\n".to_owned() } else { format!("v{number}\n") },
-            )
-            .unwrap();
-        }
+        (1..4).for_each(|number| run.repair_store(number));
         PATHS.iter().for_each(|path| run.apply(&Step::Append(path)));
         run
+    }
+
+    /// Writes a release's files, and replaces those that were edited through a stable view.
+    fn repair_store(&self, number: u8) {
+        for path in &PATHS[..4] {
+            let text = if *path == "logo" { "logo\n".to_owned() } else { format!("v{number}\n") };
+            let file = self.tree(number).join(path);
+            if fs::read_to_string(&file).ok().as_ref() != Some(&text) {
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                let _ = fs::remove_file(&file);
+                fs::write(file, text).unwrap();
+            }
+        }
     }
 
     fn tree(&self, number: u8) -> PathBuf {
@@ -106,17 +111,20 @@ impl Scenario {
     fn deploy(&self, number: u8) -> Result<(), String> {
         let (directory, release, tree) =
             (&self.directory, ReleaseId([number; 32]), self.tree(number));
+        self.repair_store(number);
         directory.check(release, &tree, self.linking).map_err(directory.error_context())?;
         if self.linking == LinkMode::Entries {
-            directory.undo_link().map_err(directory.error_context())?;
+            let undo = directory.with_layout_for(LinkMode::Entries).and_then(|it| it.undo_link());
+            undo.map_err(directory.error_context())?;
         }
         persist::create_missing(
-            directory,
+            &directory.with_layout_on_disk(),
             &tree,
             &Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap(),
             None,
         )?;
         directory.publish(release, &tree, self.linking).map_err(directory.error_context())?;
+        let directory = directory.with_layout_on_disk();
         directory.delete_old_views(&tree);
         directory.separate_databases(None).map(drop)
     }
@@ -146,6 +154,7 @@ impl Scenario {
                 }
             }
             Step::PrepareDraft(number, fault) if directory.has_views() => {
+                self.repair_store(number);
                 let (before, tree) = (fs::read(at("index")).ok(), self.tree(number));
                 let _ = faults::with_fault(fault, || {
                     directory.clone().with_manifest(empty_manifest()).prepare_draft(
@@ -162,7 +171,7 @@ impl Scenario {
             {
                 let _ = faults::with_fault(fault, || directory.ensure_links(self.linking));
             }
-            Step::Unadopt(fault) if directory.is_link() => {
+            Step::Unadopt(fault) if directory.shows_files() => {
                 let _ = faults::with_fault(fault, || {
                     directory.make_plain().and_then(|()| directory.delete_views(&self.tree(1)))
                 });
@@ -180,8 +189,7 @@ impl Scenario {
             Step::Chmod(path, mode) => {
                 drop(fs::set_permissions(at(path), fs::Permissions::from_mode(mode)))
             }
-            Step::ChangeKind if self.linking == LinkMode::Whole => self.linking = LinkMode::Entries,
-            Step::ChangeKind => self.linking = LinkMode::Whole,
+            Step::ChangeKind(linking) => self.linking = linking,
             Step::Persist(path) => {
                 match directory.persist.iter().position(|it| it == Path::new(path)) {
                     Some(index) => drop(self.directory.persist.remove(index)),
@@ -190,6 +198,7 @@ impl Scenario {
             }
             _ => {}
         }
+        self.directory = self.directory.with_layout_on_disk();
         self.written.extend(has_written.then(|| line.trim().to_owned()));
     }
 
@@ -219,17 +228,18 @@ impl Scenario {
         for number in [1, 2, 3, 1, 2] {
             self.apply(&Step::Deploy(number, None));
         }
-        assert_eq!(self.directory.lock().unwrap().list_views().unwrap().len(), VIEWS_KEPT);
+        let view_count = if self.linking == LinkMode::Stable { 1 } else { VIEWS_KEPT };
+        assert_eq!(self.directory.lock().unwrap().list_views().unwrap().len(), view_count);
         self.assert_all_in(&[&self.directory.path, &self.directory.user_data]);
     }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 150, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_byte_that_a_user_has_written_is_lost(is_files: bool, steps in prop::collection::vec(step(), 1..25)) {
-        let mut run = Scenario::new(if is_files { LinkMode::Whole } else { LinkMode::Entries });
+    fn no_byte_that_a_user_has_written_is_lost(linking in prop::sample::select(&LINK_MODES[..]), steps in prop::collection::vec(step(), 1..25)) {
+        let mut run = Scenario::new(linking);
         for step in &steps {
             run.apply(step);
             run.assert_all_in(&[&run.root.path().join("www")]);

@@ -263,7 +263,7 @@ impl ServiceController {
                 self.assets.finish(context.now, *release, result)
             }
             (_, ServiceEvent::RoomChecked(release, result)) => {
-                self.room.finish(context.now, *release, result)
+                self.room.finish(context.now, *release, &result.clone().map_err(|it| it.reason))
             }
             (_, ServiceEvent::Visited(number, result)) => {
                 self.on_visited(context, slot, *number, result)

@@ -14,7 +14,7 @@ use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_spec::service::ServiceSpec;
+use baton_spec::service::{ReadinessProbe, ServiceSpec};
 
 use super::drain::return_delay;
 use super::output::{BalancerInstruction, ServiceAction, TrafficHook};
@@ -45,6 +45,13 @@ impl ServiceController {
             return self.give_up(context, failure);
         }
         let spec = self.target_spec(context.release_manager);
+        // Such a probe asks only the consumer, which had passed it when the activation ended.
+        if self.assignment.has_activation
+            && spec.is_some_and(|spec| spec.ready.probe == ReadinessProbe::Nothing(()))
+            && self.active.process.is_failing()
+        {
+            return self.give_up(context, self.active.process.unready_reason());
+        }
         let (deadline, probe_duration) = (since.after(start_timeout(spec)), probe_time(spec));
         let ready_since = self.active.process.ready_since(target);
         if ready_since.is_some() {

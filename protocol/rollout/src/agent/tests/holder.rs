@@ -32,6 +32,7 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
+use baton_release::header::SourceKind;
 use baton_spec::service::ServiceSpec;
 
 pub(super) const INCARNATION: Incarnation = Incarnation(2);
@@ -53,7 +54,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
-        is_plain: false,
+        source_kind: SourceKind::Project,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

@@ -52,6 +52,7 @@ fn agent_with(sequences: impl IntoIterator<Item = u64>, history: ReleaseHistory)
 fn history(last: u64, returnable: &[u64], failed: &[u64]) -> ReleaseHistory {
     let release = |sequence: &u64| signed(*sequence).id();
     ReleaseHistory {
+        seeded_ahead: Vec::new(),
         service: "web".parse().unwrap(),
         sequence: Some(Sequence(last)),
         rollback_targets: returnable.iter().map(release).collect(),

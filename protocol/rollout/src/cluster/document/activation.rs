@@ -1,11 +1,12 @@
-//! The keys `directory` and `activate` of a group's document. Both give power over a machine, so no
-//! daemon acts on them: they reach a server's `node.toml` only through a command that root runs.
+//! The keys `directory`, `activate`, `check` and `owner` of a group's document. They give power over a
+//! machine, so no daemon acts on them: they reach a server's `node.toml` only through a command that root runs.
 
 use serde::{Deserialize, Serialize};
 
+use baton_base::codec::Field;
 use baton_base::text::shorten;
 
-/// Maximum length of the directory and of the command.
+/// Maximum length of each of these values.
 pub const ACTIVATION_VALUE_BYTES_MAX: usize = 1000;
 
 /// Directories that baton never replaces by a release. `*` stands for any name.
@@ -22,6 +23,52 @@ pub struct Activation {
     pub directory: Option<String>,
     /// Command line for `/bin/sh`.
     pub command: Option<String>,
+    /// URL or command line that tells whether the program works.
+    #[serde(default, with = "Field::<8>")]
+    pub check: Option<String>,
+    /// Name or number of the only user who may read the files.
+    #[serde(default, with = "Field::<8>")]
+    pub owner: Option<String>,
+}
+
+/// Returns whether a check is a URL, and not a command line.
+pub fn is_url(check: &str) -> bool {
+    check.split_once("://").is_some_and(|(scheme, _)| {
+        ["http", "https"].iter().any(|it| scheme.eq_ignore_ascii_case(it))
+    })
+}
+
+/// Checks a `check`. An address without its scheme would run as a command, and fail only in a rollout.
+pub fn parse_check(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let host_and_port = text.split('/').next().and_then(|authority| authority.rsplit_once(':'));
+    let is_address = host_and_port
+        .is_some_and(|(host, port)| !host.contains(' ') && port.parse::<u16>().is_ok());
+    match is_url(text) {
+        true if text.contains(' ') || text.ends_with("://") => {
+            Err(format!("{:?} is no URL", shorten(text, 60)))
+        }
+        false if text.is_empty() || is_address => {
+            Err("a check is a URL, such as http://127.0.0.1:8080/health, or a shell command"
+                .to_owned())
+        }
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// Checks an `owner`.
+pub fn parse_owner(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let is_name = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    // To `chown`, the highest number means no change.
+    match is_name || text.parse::<u32>().is_ok_and(|id| id != u32::MAX) {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "{:?} is no owner. Name one user, without a group, such as infer or 1000",
+            shorten(text, 60)
+        )),
+    }
 }
 
 /// Normalizes a directory: removes the trailing slash that shell completion adds.
@@ -32,8 +79,10 @@ pub fn normalize_directory(text: &str) -> String {
 
 impl Activation {
     /// Returns each key as `node.toml` and the document name it, with its value.
-    pub fn values(&self) -> [(&'static str, Option<&str>); 2] {
-        [("directory", self.directory.as_deref()), ("activate", self.command.as_deref())]
+    pub fn values(&self) -> [(&'static str, Option<&str>); 4] {
+        let Self { directory, command, check, owner } = self;
+        [("directory", directory), ("activate", command), ("check", check), ("owner", owner)]
+            .map(|(key, value)| (key, value.as_deref()))
     }
 
     /// Returns the hashes with which an admin confirms exactly these values.
@@ -60,10 +109,12 @@ impl Activation {
                 ));
             }
         }
-        match (&self.directory, &self.command) {
+        self.check.as_deref().map(parse_check).transpose()?;
+        self.owner.as_deref().map(parse_owner).transpose()?;
+        match (&self.directory, self.values().into_iter().find(|(_, value)| value.is_some())) {
             (Some(directory), _) => check_directory(directory),
-            (None, Some(_)) => {
-                Err("activate needs the directory that holds the files: add --directory".to_owned())
+            (None, Some((key, _))) => {
+                Err(format!("{key} needs the directory that holds the files: add --directory"))
             }
             (None, None) => Ok(()),
         }
@@ -96,7 +147,7 @@ mod tests {
     use super::*;
 
     fn check(directory: &str) -> Result<(), String> {
-        Activation { directory: Some(normalize_directory(directory)), command: None }.check()
+        Activation { directory: Some(normalize_directory(directory)), ..Default::default() }.check()
     }
 
     #[test]
@@ -117,10 +168,29 @@ mod tests {
     }
 
     #[test]
+    fn check_and_owner_refuse_likely_mistakes() {
+        for check in ["HTTP://[::1]:80/a?b", "curl -f localhost:8080/health", "/usr/bin/ok", "true"]
+        {
+            assert_eq!(parse_check(check).as_deref(), Ok(check));
+        }
+        for check in ["localhost:8080/health", ":8080", "http://", "http://a b", " "] {
+            assert!(parse_check(check).is_err(), "{check}");
+        }
+        assert!(["infer", "1000"].iter().all(|owner| parse_owner(owner).is_ok()));
+        assert!(
+            ["infer:infer", "-1", "4294967295", ""].iter().all(|owner| parse_owner(owner).is_err())
+        );
+    }
+
+    #[test]
     fn command_is_one_line_and_needs_a_directory() {
         let activation = |directory: Option<&str>, command: &str| {
-            Activation { directory: directory.map(Into::into), command: Some(command.into()) }
-                .check()
+            Activation {
+                directory: directory.map(Into::into),
+                command: Some(command.into()),
+                ..Default::default()
+            }
+            .check()
         };
         assert!(activation(None, "true").unwrap_err().contains("--directory"));
         // A carriage return could hide the command's beginning from the admin who confirms it.

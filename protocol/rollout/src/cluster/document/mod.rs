@@ -78,6 +78,12 @@ pub struct GroupDocument {
     /// Shell command that each server runs as root after each switch of that directory.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     pub activate: Option<String>,
+    /// URL, or shell command for root, that tells whether the program works with these files.
+    #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    pub check: Option<String>,
+    /// Name or number of the only user who may read these files.
+    #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// Paths that outlast a release.
     #[serde(default, deserialize_with = "values::kept_paths")]
     pub persist: BTreeSet<String>,
@@ -135,7 +141,12 @@ impl GroupDocument {
     }
 
     pub fn activation(&self) -> Activation {
-        Activation { directory: self.directory.clone(), command: self.activate.clone() }
+        Activation {
+            directory: self.directory.clone(),
+            command: self.activate.clone(),
+            check: self.check.clone(),
+            owner: self.owner.clone(),
+        }
     }
 
     /// Refuses a path of `persist` that `before` does not have, and that a shell would expand. It
@@ -227,6 +238,8 @@ impl ClusterState {
             second_port: layout.second_port,
             directory: activation.directory,
             activate: activation.command,
+            check: activation.check,
+            owner: activation.owner,
             persist: layout.persist,
             separate_files: layout.separate_files == Some(true),
             disposable: disposable.unwrap_or_default(),

@@ -47,7 +47,7 @@ spelled!(GroupKind, RolloutStrategy, OnFailure, ZonePolicy => |text| parse_enum:
 spelled!(GateName => |text| if text.eq_ignore_ascii_case("approval") { "approval" } else { text }.parse::<Self>());
 spelled!(ConfigDuration => |text| duration::parse(text).map(Self));
 spelled!(u16 => |text| text.parse::<Self>().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535"));
-spelled!(u8 => |text| text.trim_end_matches(['%', ' ']).parse::<Self>().or(Err("write whole percentages, such as [5, 25, 100]")));
+spelled!(u8 => |text| text.trim_end_matches(['%', ' ']).parse::<Self>().or(Err("write whole numbers, such as [5, 25, 100] for stages")));
 
 fn parse_enum<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, serde::de::value::Error> {
     T::deserialize(text.to_ascii_lowercase().replace('_', "-").into_deserializer())

@@ -141,6 +141,13 @@ policy_fields! {
     /// Regard for the zones of the servers.
     log { #[serde(with = "Field::<5>")] zones: ZonePolicy = ZonePolicy::default() }
     document { #[serde(deserialize_with = "one")] zones: ZonePolicy = Same }
+
+    /// Releases that each server keeps, with the current one. By default 2 plain releases, or 6 others.
+    log { #[serde(with = "Field::<8>")] keep_releases: Option<u8> = None }
+    document {
+        #[serde(deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+        keep_releases: Option<u8> = Same
+    }
 }
 
 impl Default for PolicyTable {

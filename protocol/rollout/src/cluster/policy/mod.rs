@@ -138,6 +138,7 @@ impl PolicyChange {
                 .absent_after_ms
                 .map_or(old_policy.absent_after, AbsentAfter::from_millis),
             zones: self.zones.unwrap_or(old_policy.zones),
+            keep_releases: old_policy.keep_releases,
         }
     }
 }
