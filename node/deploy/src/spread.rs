@@ -70,7 +70,9 @@ impl ReleaseSpread<'_> {
             (Some(GroupView { name, service: Some(other), .. }), _) if other != service => {
                 format!("{name} runs {other}")
             }
-            (Some(GroupView { name, .. }), _) => format!("{name} has had a newer release"),
+            (Some(GroupView { name, .. }), _) => format!(
+                "{name} has had a newer release. Go back to this one with `baton rollback --to`, or deploy its files as a new version"
+            ),
         };
         Ok(Err(format!("no server will fetch {service} {version}: {reason}")))
     }

@@ -321,7 +321,16 @@ impl Services {
         group: &GroupName,
     ) -> Option<(ReleaseId, Result<Option<PathBuf>, String>)> {
         let launcher = self.launcher(&Slot::First.with_name(group))?;
-        let release = launcher.directory().current_release()?;
+        let Some(release) = launcher.directory().current_release() else {
+            let release = self.store.current(&launcher.link_name()).ok()??;
+            let reason = format!("{} shows no release", launcher.config.unit.directory.display());
+            return launcher
+                .load(release)
+                .ok()?
+                .source_kind
+                .is_plain()
+                .then_some((release, Err(reason)));
+        };
         self.store.is_usable(release).then(|| (release, launcher.repair_directory(release)))
     }
 

@@ -15,7 +15,8 @@ use baton_base::backoff::Backoff;
 use baton_base::limits::RELEASE_BYTES_MAX;
 use baton_files::access::FileAccess;
 use reqwest::header::{
-    CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, IF_RANGE, LAST_MODIFIED, RANGE,
+    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, IF_RANGE,
+    LAST_MODIFIED, RANGE,
 };
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 
@@ -179,7 +180,7 @@ impl Download<'_> {
     }
 
     async fn attempt(&self, client: &Client) -> Result<(), DownloadError> {
-        let mut request = client.get(self.url.0.clone());
+        let mut request = client.get(self.url.0.clone()).header(ACCEPT_ENCODING, "identity");
         let stored = fs::read_to_string(&self.validator).unwrap_or_default();
         let validator = stored
             .split_once('\n')
@@ -267,6 +268,14 @@ impl Download<'_> {
             return Err(DownloadError::Refused(
                 "this is a web page, such as a login, and not the file. Use the address of its download".to_owned(),
             ));
+        }
+        // Some servers describe a `.gz` file like that, and its name then tells the truth.
+        if let Some(encoding) = header(CONTENT_ENCODING).filter(|it| *it != "identity")
+            && !self.url.0.path().ends_with("gz")
+        {
+            return Err(DownloadError::Refused(format!(
+                "the server sends the file only encoded as {encoding:?}. Download and decode it, and deploy the result"
+            )));
         }
         if start == 0 {
             // The part is emptied first, so that no crash leaves old bytes beside a new validator.

@@ -33,7 +33,7 @@ impl ReleaseSource {
         let error = |error| CommandError::refused(format!("{}: {error}", self.path.display()));
         let entries = list(&self.path).map_err(error)?;
         let is_followed = |(path, kind): &&(PathBuf, fs::FileType)| {
-            kind.is_symlink() && outside_file(&self.path, path).is_some()
+            kind.is_symlink() && leads_out(&self.path, path) && !self.path.join(path).is_dir()
         };
         let links =
             Vec::from_iter(entries.iter().filter(is_followed).map(|(path, _)| path.clone()));
@@ -71,11 +71,12 @@ fn list(root: &Path) -> io::Result<Vec<(PathBuf, fs::FileType)>> {
     Ok(entries)
 }
 
-fn outside_file(root: &Path, link: &Path) -> Option<PathBuf> {
-    root.join(link)
-        .canonicalize()
-        .ok()
-        .filter(|target| !target.starts_with(root) && target.is_file())
+/// Returns whether the first step of a link leaves `root`. A link to such a link stays a link.
+fn leads_out(root: &Path, link: &Path) -> bool {
+    let link = root.join(link);
+    let target = fs::read_link(&link).map(|target| link.with_file_name(".").join(target));
+    let directory = target.ok().and_then(|target| target.parent()?.canonicalize().ok());
+    directory.is_some_and(|directory| !directory.starts_with(root))
 }
 
 fn mirror(root: &Path, entries: &[(PathBuf, fs::FileType)], copy: &Path) -> io::Result<()> {
@@ -91,11 +92,13 @@ fn mirror(root: &Path, entries: &[(PathBuf, fs::FileType)], copy: &Path) -> io::
                 .and_then(|()| fs::set_permissions(&to, mode))
         } else if !kind.is_symlink() {
             link_or_copy(&from, &to, None)
-        } else if let Some(target) = outside_file(root, path) {
+        } else if leads_out(root, path) && !from.is_dir() {
             // Another user could otherwise make root release a file that this user cannot read.
             let required_owner =
                 Some(metadata.uid()).filter(|user| geteuid().is_root() && *user != 0);
-            link_or_copy(&target, &to, required_owner)
+            from.canonicalize()
+                .map_err(|error| io::Error::other(format!("the target of this link: {error}")))
+                .and_then(|target| link_or_copy(&target, &to, required_owner))
         } else {
             let target = fs::read_link(&from)?;
             symlink(target.strip_prefix(root).map_or(target.clone(), |inner| copy.join(inner)), &to)
@@ -141,7 +144,7 @@ mod tests {
         fs::write(at("blob"), "weights").unwrap();
         fs::write(at("snapshot/config"), "config").unwrap();
         for (target, link) in
-            [("../../blob", "onnx/model"), ("config", "inside"), ("..", "directory")]
+            [("../../blob", "onnx/model"), ("onnx/model", "inside"), ("..", "directory")]
         {
             symlink(target, at("snapshot").join(link)).unwrap();
         }
@@ -151,6 +154,12 @@ mod tests {
         let is_link = ["onnx/model", "config", "inside", "directory"]
             .map(|it| at("copy").join(it).is_symlink());
         assert_eq!(is_link, [false, false, true, true]);
+
+        fs::rename(at("blob"), at("moved")).unwrap();
+        assert!(
+            mirror_to("incomplete").unwrap_err().to_string().starts_with("onnx/model: the target")
+        );
+        fs::rename(at("moved"), at("blob")).unwrap();
 
         if geteuid().is_root() {
             std::os::unix::fs::lchown(at("snapshot/onnx/model"), Some(1234), None).unwrap();

@@ -23,6 +23,11 @@ impl ReleaseSource {
     /// link where the file systems allow it. Does blocking I/O.
     pub fn into_plain(self) -> Result<Self, CommandError> {
         let Some(name) = self.path.file_name().filter(|_| !self.path.is_dir()) else {
+            if self.path.join(".baton").symlink_metadata().is_ok() {
+                return Err(CommandError::refused(
+                    "the directory has an entry .baton, and baton needs that name. To deploy what a group's directory shows, name its .baton/current",
+                ));
+            }
             return Ok(Self { is_commit: false, source_kind: SourceKind::Plain, ..self });
         };
         if name == SERVICE_FILE {

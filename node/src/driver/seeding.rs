@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use baton_base::id::Sequence;
 use baton_base::id::{MeshId, NodeId};
 use baton_base::level::Level;
 use baton_mesh::signed_header::SignedHeader;
@@ -135,6 +136,13 @@ impl Driver {
             level: self.node.cluster().level(),
             credentials: self.node.cluster().credentials().clone(),
             known_releases: self.known_releases(),
+            deployed_sequence: self
+                .node
+                .cluster()
+                .groups()
+                .values()
+                .filter_map(|group| group.sequence)
+                .max(),
             engines: ContainerEngines::from_config(&self.config),
             units: self.config.groups.values().map(|group| group.unit.clone()).collect(),
             has_converted: self.config.groups.values().any(|group| group.converted.is_some()),
@@ -199,6 +207,8 @@ struct SeedContext {
     level: Level,
     credentials: KnownCredentials,
     known_releases: Vec<SignedHeader>,
+    /// Highest sequence that a group has had. Its release may have been removed since.
+    deployed_sequence: Option<Sequence>,
     units: Vec<UnitConfig>,
     /// Whether a group keeps the commands of its former units.
     has_converted: bool,
@@ -240,7 +250,8 @@ impl SeedContext {
         let headers = self.known_releases.iter().filter_map(|signed| signed.header().ok());
         let taken_versions = headers.clone().map(|header| header.version);
         let headers = headers.filter(|header| !header.is_from_future(now));
-        let highest_sequence = headers.map(|header| header.sequence).max();
+        let highest_sequence =
+            headers.map(|header| header.sequence).max().max(self.deployed_sequence);
         let version = seed
             .version
             .clone()
@@ -417,6 +428,7 @@ mod tests {
         std::fs::write(source.path().join("baton.toml"), "service = 'web'").unwrap();
         let (key, name) = (SecretKey::from_seed([1; 32]), "web1".parse().unwrap());
         let context = SeedContext {
+            deployed_sequence: None,
             store: Arc::new(Store::open(data.path()).unwrap()),
             publisher: Some(Arc::new(Signer::issue(&key, key.clone(), name, Rights::all(), None))),
             node: NodeId(key.public()),

@@ -122,6 +122,16 @@ fn first_deployment_ends_without_a_dead_server_and_names_it() {
 }
 
 #[test]
+fn release_after_a_removed_one_is_newer_than_that() {
+    let mesh = start(1, "");
+    deploy(&mesh, "v1", 0);
+    deploy(&mesh, "v2", 0);
+    shell(&mesh, "baton rollback -g models && baton release remove v2 -g models", 0);
+    wait("its deletion", || (!shell(&mesh, "baton release list", 0).contains("v2")).then_some(()));
+    deploy(&mesh, "v3", 0);
+}
+
+#[test]
 fn files_roll_back_if_after_ready_fails_only_for_the_new_release() {
     let hook = "hooks.after_ready = ['sh', '-c', '! grep -q bad $BATON_DIRECTORY/model']";
     let mesh = start(2, hook);
@@ -280,7 +290,8 @@ fn only_the_owner_reads_the_files_whatever_their_modes_are() {
     let mesh = start(1, "owner = '1234'");
     let script = "chmod a+x .; mkdir files; printf a >files/open; printf b >files/closed; chmod 600 files/closed
         baton deploy ./files -g models >/dev/null; as() { setpriv --reuid $1 --regid $1 --clear-groups cat $2 $3; }
-        as 1234 model-1/open model-1/closed; ! as 1235 model-1/open 2>/dev/null";
+        as 1234 model-1/open model-1/closed; ! as 1235 model-1/open 2>/dev/null || exit 1
+        ! setpriv --reuid 1234 truncate -s0 model-1/closed 2>/dev/null";
     assert!(shell(&mesh, script, 0).ends_with("ab"));
     let stored = format!("stat -c %a {}/releases/models/*", mesh.data_dir(1).display());
     assert_eq!(shell(&mesh, &stored, 0), "700\n");

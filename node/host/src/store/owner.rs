@@ -4,9 +4,10 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 
 use baton_base::id::{GroupName, ReleaseId};
+use baton_release::header::ReadHeader as _;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
-use super::Store;
+use super::{Store, disk};
 use crate::{acl, user};
 use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
@@ -15,6 +16,8 @@ use baton_files::walk::RELEASE_MODE_BITS;
 /// Mode bits that let every user read a file, or list and enter a directory.
 const WORLD_READABLE_FILE: u32 = 0o004;
 const WORLD_READABLE_DIR: u32 = 0o005;
+
+pub(super) const OWNER_WRITE: u32 = 0o200;
 
 impl Store {
     /// Makes `user` the owner of the release's files that are not world-readable. A release records
@@ -37,6 +40,7 @@ impl Store {
             return Ok(());
         }
         let user = user::id_or_number(user).at("find the owner for", &tree)?;
+        let is_plain = self.header(release)?.header().is_ok_and(|it| it.source_kind.is_plain());
         let mut has_directory = false;
         for entry in restricted_entries {
             let path = path_in_tree(&tree, &entry.path);
@@ -48,10 +52,16 @@ impl Store {
             if previous_owner == user {
                 continue;
             }
+            let mut mode = mode & RELEASE_MODE_BITS;
+            // The group's directory shows this very file, and its owner is only to read it.
+            if is_plain && previous_owner == 0 && matches!(entry.kind, EntryKind::File { .. }) {
+                mode &= !OWNER_WRITE;
+                disk::set_mode(&path, mode)?;
+            }
             // Root can read the file anyway. Failing to add the ACL matters only if another group
             // still runs the release.
             if previous_owner != 0
-                && let Err(error) = acl::add_reader(&path, mode & RELEASE_MODE_BITS, previous_owner)
+                && let Err(error) = acl::add_reader(&path, mode, previous_owner)
                 && let Some(other_group) = self.other_group_running(release, group)
             {
                 let cause = io::Error::other(format!(

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use super::owner::OWNER_WRITE;
 use baton_files::error::StoreError;
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
@@ -47,7 +48,9 @@ impl Store {
     ) -> bool {
         let EntryKind::File { mode, size, chunks } = &entry.kind else { return false };
         // The types of these numbers differ between systems.
-        let has_mode = |mode: u32| u64::from(stat.st_mode & 0o7777) == u64::from(mode);
+        let has_mode = |mode: u32| {
+            [mode, mode & !OWNER_WRITE].map(u64::from).contains(&u64::from(stat.st_mode & 0o7777))
+        };
         let mode = mode & RELEASE_MODE_BITS;
         let has_acl = || {
             has_mode(acl::mode_with_acl(mode)) && !acl::readers(&tree.join(&entry.path)).is_empty()

@@ -17,7 +17,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::dir_ops::{DirHandle, DirOps as _, DirPermissions};
 use super::locked::{LOCK, LockedDirectory, View};
-use super::user_data::{ArchiveKind, is_same_file};
+use super::user_data::{ArchiveKind, ArchivedFiles, is_same_file};
 use super::{CURRENT, GroupDirectory, LinkMode, NEW, database, fs_step};
 
 /// Entry of a stable directory that holds its views.
@@ -91,6 +91,15 @@ impl GroupDirectory {
         self.path.ancestors().find_map(location) == location(tree)
     }
 
+    /// Brings back the links that somebody has deleted, as `rm *` does. It takes the lock only then.
+    pub(crate) fn restore_deleted_links(&self) -> io::Result<()> {
+        let mut entries = fs::read_dir(self.views.join(CURRENT))?.flatten();
+        match entries.any(|entry| self.path.join(entry.file_name()).symlink_metadata().is_err()) {
+            true => self.ensure_links(LinkMode::Stable),
+            false => Ok(()),
+        }
+    }
+
     /// Returns whether an entry of a stable directory stays, although no release has it.
     pub(super) fn is_local_entry(&self, path: &Path) -> bool {
         let is_persisted = |persisted_path: &PathBuf| {
@@ -111,6 +120,21 @@ impl LockedDirectory<'_> {
             Some(user) => DirPermissions { user, mode: 0o500, ..permissions },
             None => DirPermissions { mode: 0o755, ..permissions },
         })
+    }
+
+    /// Moves a `current` aside that is no link, as after a restore by `cp -L`.
+    pub(super) fn repair_current(&self) -> io::Result<()> {
+        if self.views.join(CURRENT).symlink_metadata().is_ok_and(|it| !it.is_symlink()) {
+            let mut archived_files = ArchivedFiles::new();
+            self.move_aside(
+                &self.views,
+                CURRENT.as_ref(),
+                self.next_number()?,
+                &mut archived_files,
+            )?;
+            self.report_archived(self.displaced_kind(), &archived_files);
+        }
+        Ok(())
     }
 
     /// Before the first switch, puts the directory's own files behind `current`, each in one step. The

@@ -40,7 +40,7 @@ impl LockedDirectory<'_> {
     /// reconnects the local files.
     pub(super) fn repair(&self) -> io::Result<()> {
         if self.directory.is_stable() {
-            return Ok(());
+            return self.repair_current();
         }
         let (directory, local_dir, dir_path) =
             (self.directory, self.views.join(LOCAL_FILES), self.path());

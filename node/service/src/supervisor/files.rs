@@ -3,7 +3,7 @@
 //! admin's activation command.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
@@ -55,6 +55,8 @@ pub(crate) struct FilesSupervisor<S> {
     poll_interval: Interval,
     /// The directory's owner and mode at the last poll.
     permissions: Option<DirPermissions>,
+    /// When an entry of the directory last came or went, as of the last poll.
+    modified_at: Option<SystemTime>,
 }
 
 struct PublishedRelease {
@@ -67,7 +69,16 @@ impl<S: Supervisor> FilesSupervisor<S> {
     pub(crate) fn new(inner: S, launcher: Launcher, hooks: Hooks, dir: PathBuf) -> Self {
         let mut poll_interval = interval(POLL_INTERVAL);
         poll_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { inner, launcher, hooks, dir, published: None, poll_interval, permissions: None }
+        Self {
+            inner,
+            launcher,
+            hooks,
+            dir,
+            published: None,
+            poll_interval,
+            permissions: None,
+            modified_at: None,
+        }
     }
 
     /// Returns the release that the directory links to, unless the link belongs to another group.
@@ -99,6 +110,25 @@ impl<S: Supervisor> FilesSupervisor<S> {
             tracing::warn!(%group, error, "the owner and mode of the directory do not hold for its data");
         }
         self.permissions = permissions;
+    }
+
+    async fn restore_deleted_links(&mut self) {
+        let directory = self.launcher.directory();
+        let modified_at =
+            self.launcher.config.unit.directory.metadata().and_then(|it| it.modified()).ok();
+        if modified_at == self.modified_at
+            || !directory.is_stable()
+            || UnadoptMarker::exists(&self.dir)
+        {
+            return;
+        }
+        if let Err(error) =
+            blocking(move || directory.restore_deleted_links().map_err(directory.error_context()))
+                .await
+        {
+            tracing::warn!(group = %self.launcher.group, error, "the directory lacks files of its release");
+        }
+        self.modified_at = modified_at;
     }
 
     fn set_published(&mut self, release: ReleaseId) {
@@ -322,6 +352,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         };
         while self.linked_release() == Some(release) {
             self.propagate_permissions().await;
+            self.restore_deleted_links().await;
             self.poll_interval.tick().await;
         }
         self.published = None;

@@ -303,6 +303,8 @@ fn holder_reports_available_together_with_its_proof() {
     settle(&mut agent, now);
     receive(&mut agent, [ServiceEvent::Exited { reason: "stopped".to_owned() }]);
     settle(&mut agent, now);
+    receive(&mut agent, [ServiceEvent::Started { release: RUNNING }]);
+    assert_eq!(settle(&mut agent, now), None, "the late end of an earlier start is no failure");
     receive(&mut agent, [ServiceEvent::Started { release }, ServiceEvent::Probed(Ok(()))]);
     assert_eq!(settle(&mut agent, now), None);
     assert!(!condition(&agent).is_some_and(|it| it.is_available()), "ready, and not long enough");

@@ -67,6 +67,14 @@ impl Coordinator {
             names => format!("{} can go back to {}", new_rollout.group, names.join(", ")),
         };
         let version = &missing_release.header.version;
+        if missing_release.header.source_kind.is_plain()
+            && !cluster.is_fetched_by(&new_rollout.group, new_rollout.release)
+            && !group.is_some_and(|group| group.completed.contains(&new_rollout.release))
+        {
+            return format!(
+                "no server has {version} any more; {alternatives}. To bring its files back, deploy them as a new version"
+            );
+        }
         format!(
             "no server has {version} any more; {alternatives}. To bring {version} back, seed its directory \
              again: {}",

@@ -292,3 +292,19 @@ fn copy_keeps_the_holes_of_a_file() {
     assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
     assert_eq!(to.metadata().unwrap().blocks(), from.metadata().unwrap().blocks());
 }
+
+#[test]
+fn directory_recovers_from_deleted_links_and_from_a_copy_that_followed_them() {
+    let root = tempfile::tempdir().unwrap();
+    let disk = Start::Stable.prepare(root.path());
+    let shell = |script| {
+        let status = Command::new("sh").args(["-ec", script]).current_dir(root.path()).status();
+        assert!(status.unwrap().success());
+    };
+    shell("rm model/*");
+    disk.directory().restore_deleted_links().unwrap();
+    assert_eq!(disk.shown(), files(1));
+    shell("cp -rL model copy; mv model original; mv copy model");
+    disk.deploy(2, LinkMode::Stable).unwrap();
+    assert_eq!(disk.shown(), files(2));
+}

@@ -289,6 +289,11 @@ impl ServiceController {
                 self.count_crash(slot, event);
                 self.observe_spare(context.now, event);
             }
+            // A file switch stops nothing first, so it can overtake a restart of the release before.
+            (
+                ServiceState::Starting,
+                ServiceEvent::Started { release } | ServiceEvent::StartFailed { release, .. },
+            ) if self.journal.installed != Some(*release) => {}
             (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {
                 drain.record_connections(*count)
             }

@@ -158,7 +158,7 @@ impl<'a> RolloutEvaluation<'a> {
             self.cluster
                 .pending_members(self.group, target)
                 .chain(self.absent_without(target))
-                .chain(self.silent_new_members())
+                .chain(self.new_members().filter(|node| self.is_unreachable(*node)))
                 .collect_set()
         });
         RolloutObservations {

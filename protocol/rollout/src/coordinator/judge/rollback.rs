@@ -116,7 +116,13 @@ impl RolloutEvaluation<'_> {
     pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
         let (rollback, name) = (self.cluster.rollback_rule(self.group)?, self.name);
         let unavailable = self.reports.unavailable(self.now, self.cluster, name, self.group);
-        let node = behind.iter().find(|node| {
+        let lacks_release = |node: &&NodeId| {
+            let report = self.reports.fresh_report(self.now, self.cluster, **node);
+            report
+                .zip(self.rollout.target())
+                .is_some_and(|(it, target)| !it.staged.contains(&target))
+        };
+        let node = behind.iter().filter(|node| !lacks_release(node)).find(|node| {
             !unavailable.contains(node) && rollback.is_indispensable(&unavailable, **node)
         })?;
         let reason = explain(self.node_name(*node))
