@@ -207,6 +207,7 @@ impl MeshFixture {
             watched_groups: if shape.runs_balancer(host) { vec![group()] } else { Vec::new() },
             gates: [gate()].into(),
             groups_with_hooks: shape.has_hooks.then(group).into_iter().collect_set(),
+            groups_with_check: Default::default(),
             groups_with_activation: shape.has_activation.then(site).into_iter().collect_set(),
             persist_paths: BTreeMap::new(),
             fixed_ports: BTreeMap::new(),

@@ -11,7 +11,9 @@ use baton_api::request::RolloutQuery;
 use baton_api::shell::suggest;
 use baton_api::view::{RolloutState, RolloutView, first_line};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Between these bounds, the polls make a wait at most a twentieth longer.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// How long a rollout may be blocked before the wait ends. Some blockers clear by themselves.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +63,8 @@ async fn watch_rollout(
     rollout_id: Option<String>,
     timeout: Duration,
 ) -> CommandResult {
-    let deadline = Instant::now() + timeout;
+    let started_at = Instant::now();
+    let deadline = started_at + timeout;
     let mut rollout_id = rollout_id;
     let (mut blocked_since, mut leaderless_since) = (None, None);
     let (mut last_response_at, mut reason_suffix) = (Instant::now(), None);
@@ -117,7 +120,7 @@ async fn watch_rollout(
             return Err(CommandError { message: text, exit: Exit::TimedOut });
         }
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = tokio::time::sleep((started_at.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)) => {}
             _ = tokio::signal::ctrl_c() => {
                 let text = format!(
                     "the rollout continues. To wait for it again: {}",

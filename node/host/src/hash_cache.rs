@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use baton_files::stamp::SETTLE_DURATION;
 use blake3::Hash;
@@ -26,6 +26,12 @@ const FILES_MAX: usize = 1024 * 1024;
 
 /// Number of locks. A lock is held during a system call, so threads must seldom need the same one.
 const SHARDS: usize = 31;
+
+/// Twice the longest tick of the kernel's clock for files.
+const CLOCK_TICK: Duration = Duration::from_millis(20);
+
+/// Size of a file whose hash takes about that long.
+const WORTH_A_TICK_BYTES: i128 = 16 * 1024 * 1024;
 
 /// The `statfs` magic numbers of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs. Other file
 /// systems may have no ctime, or take it from another machine's clock.
@@ -86,8 +92,12 @@ impl FileState {
     /// Returns whether the mtime is old enough that another write would change it. A write within
     /// the same clock tick would not.
     pub(crate) fn is_settled(self) -> bool {
+        self.is_older_than(SETTLE_DURATION)
+    }
+
+    fn is_older_than(self, age: Duration) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        self.mtime < now.saturating_sub(SETTLE_DURATION).as_nanos().cast_signed()
+        self.mtime < now.saturating_sub(age).as_nanos().cast_signed()
     }
 }
 
@@ -136,16 +146,31 @@ impl HashCache {
         read: impl FnOnce() -> io::Result<Hash>,
     ) -> io::Result<Hash> {
         let (is_settled, hash) = (state.is_settled(), read());
-        if let Some(mut shard) = self.shard(state.inode) {
-            if shard.len() >= FILES_MAX / SHARDS {
-                shard.clear();
-            }
-            match hash.as_ref().ok().filter(|_| is_settled) {
-                Some(hash) => shard.insert(state.inode, (self.state_hasher.hash_one(state), *hash)),
-                None => shard.remove(&state.inode),
-            };
-        }
+        self.set(state, hash.as_ref().ok().filter(|_| is_settled).copied());
         hash
+    }
+
+    /// Caches the hash of a file that the daemon has written, and that nobody else can reach yet. A later
+    /// write must get another mtime, so this waits for the clock if that costs less than reading the file.
+    pub fn insert_written(&self, state: FileState, hash: Hash) {
+        let has_fine_clock = state.mtime % nanoseconds(1, 0) != 0;
+        if has_fine_clock && state.size >= WORTH_A_TICK_BYTES && !state.is_older_than(CLOCK_TICK) {
+            std::thread::sleep(CLOCK_TICK);
+        }
+        let is_settled =
+            state.is_older_than(if has_fine_clock { CLOCK_TICK } else { SETTLE_DURATION });
+        self.set(state, is_settled.then_some(hash));
+    }
+
+    fn set(&self, state: FileState, hash: Option<Hash>) {
+        let Some(mut shard) = self.shard(state.inode) else { return };
+        if shard.len() >= FILES_MAX / SHARDS {
+            shard.clear();
+        }
+        match hash {
+            Some(hash) => shard.insert(state.inode, (self.state_hasher.hash_one(state), hash)),
+            None => shard.remove(&state.inode),
+        };
     }
 
     /// Reads an open file again, and corrects its cached hash.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_api::wall_clock::unix_time;
+use baton_host::config::GroupConfig;
 
 use crate::excerpt;
 use crate::systemd::{self, JOB_POLL_INTERVAL, Systemd, SystemdError, UnitState, journal};
@@ -123,6 +124,11 @@ impl ConsumerUnits {
         }
         Ok(state)
     }
+}
+
+/// Returns whether a failure of a group's consumer would show after its activation.
+pub fn is_observed(group: &GroupConfig) -> bool {
+    group.check.is_some() || !ConsumerUnits::new(group.activate.as_deref()).units.is_empty()
 }
 
 /// Characters that end a simple command of the shell.

@@ -33,7 +33,7 @@ mod check_clients;
 mod check_history;
 mod check_request;
 pub mod command;
-mod consumer;
+pub mod consumer;
 pub mod container;
 pub mod conversion;
 pub mod directory;

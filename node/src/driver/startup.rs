@@ -117,6 +117,12 @@ fn node_config(
             .filter(|(_, group)| group.has_consumer())
             .map(|(name, _)| name.clone())
             .collect_set(),
+        groups_with_check: config
+            .groups
+            .iter()
+            .filter(|(_, group)| baton_service::consumer::is_observed(group))
+            .map(|(name, _)| name.clone())
+            .collect_set(),
         persist_paths: config
             .groups
             .iter()

@@ -202,7 +202,7 @@ fn retire(store: &Arc<Store>, keep: &BTreeSet<ReleaseId>) {
     let warn = |error: &StoreError| tracing::warn!(%error, "removing releases");
     if !store.retire(keep).inspect_err(warn).is_ok_and(|it| it.is_empty()) {
         let store = Arc::clone(store);
-        std::thread::spawn(move || store.purge().inspect_err(warn));
+        std::thread::spawn(move || store.recycle().inspect_err(warn));
     }
 }
 

@@ -64,6 +64,7 @@ impl Founder {
             watched_groups: watches,
             gates: Default::default(),
             groups_with_hooks: Default::default(),
+            groups_with_check: Default::default(),
             groups_with_activation: Default::default(),
             persist_paths: Default::default(),
             fixed_ports: Default::default(),

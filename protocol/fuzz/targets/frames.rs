@@ -58,6 +58,7 @@ impl Harness {
             watched_groups: Vec::new(),
             gates: Default::default(),
             groups_with_hooks: Default::default(),
+            groups_with_check: Default::default(),
             groups_with_activation: Default::default(),
             persist_paths: Default::default(),
             fixed_ports: Default::default(),

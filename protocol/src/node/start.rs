@@ -94,6 +94,8 @@ pub struct NodeConfig {
     pub groups_with_hooks: BTreeSet<GroupName>,
     /// Groups for which the node runs an activation command after each switch of files.
     pub groups_with_activation: BTreeSet<GroupName>,
+    /// Those of them for which it then runs a check, or watches a unit.
+    pub groups_with_check: BTreeSet<GroupName>,
     /// Some paths of each group's `persist`, by which a plan can name what belongs to one server.
     pub persist_paths: BTreeMap<GroupName, Vec<String>>,
     /// For each group, which of its two slots (places for an instance of the service) have their

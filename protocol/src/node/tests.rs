@@ -50,6 +50,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: NodeCertificate, name: &str
         watched_groups: Vec::new(),
         gates: Default::default(),
         groups_with_hooks: Default::default(),
+        groups_with_check: Default::default(),
         groups_with_activation: Default::default(),
         persist_paths: Default::default(),
         fixed_ports: Default::default(),

@@ -141,6 +141,7 @@ impl Node {
             for (name, assignment) in &mut desired.assignments {
                 assignment.has_hooks = self.config.groups_with_hooks.contains(name);
                 assignment.has_activation = self.has_activation(name);
+                assignment.may_skip_min_healthy &= !self.config.groups_with_check.contains(name);
                 assignment.persist_paths =
                     self.config.persist_paths.get(name).cloned().unwrap_or_default();
                 let ports = self.config.groups.get(name).copied().unwrap_or_default();

@@ -1,5 +1,4 @@
-//! Times the update of a site with many files of 4 KiB, 100 of which have changed. The update is
-//! complete when a second server has it in its `directory`.
+//! Times the update of files, until `web2` has them in its `directory`, and until the command ends.
 
 use baton_tests::lab::Lab;
 
@@ -11,23 +10,69 @@ const CHANGED: u32 = 100;
 
 const DEPLOY_TIMEOUT_SECS: u32 = 900;
 
+/// Writes 100 random bytes at twenty places of the model.
+const EDIT_MODEL: &str = "for _ in $(seq 20); do head -c 100 /dev/urandom | dd of=build/model bs=1M \
+    seek=$(shuf -i 0-536870000 -n 1) oflag=seek_bytes conv=notrunc status=none; done";
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Artifact {
+    /// Files of 4 KiB with a baton.toml, of which 100 change, for one other server.
+    Site,
+    /// The files below /usr, of which one gets another line, for the seed and one other server.
+    Tree,
+    /// A file of 512 MiB, which gets twenty edits, for the seed and one other server.
+    Model,
+}
+
 #[derive(clap::Args)]
 pub struct FilesOptions {
-    /// Number of files.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=500_000))]
+    #[arg(value_enum, default_value_t = Artifact::Site)]
+    artifact: Artifact,
+    /// Number of files of a site.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=990_000))]
     files: u32,
-    /// Updates that are not counted. After three, a server has as many copies as it ever keeps.
-    #[arg(long, default_value_t = 3)]
-    earlier: u32,
+    /// Updates that are not counted [default: until a server deletes one release for each new one].
+    #[arg(long)]
+    earlier: Option<u32>,
     /// Number of processes that compute all the time on the receiving server.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=16))]
     busy: u32,
 }
 
+impl FilesOptions {
+    /// Returns the number of releases that a server keeps by default.
+    fn kept(&self) -> u32 {
+        if self.artifact == Artifact::Site { 6 } else { 2 }
+    }
+
+    fn servers(&self) -> &'static [&'static str] {
+        if self.artifact == Artifact::Site { &["web2"] } else { &["web1", "web2"] }
+    }
+
+    fn build(&self, lab: &Lab, number: u32) {
+        let command = match (self.artifact, number) {
+            (Artifact::Site, _) => {
+                servers::build(lab, number, (self.files, FILE_BYTES), CHANGED);
+                "printf 'service = \"shop\"\\n[files]\\n' >build/baton.toml"
+            }
+            (Artifact::Tree, 0) => {
+                "rsync -rt --no-links --chmod=a+rX,a-s /usr/ build >/dev/null && find build -type f | wc -l"
+            }
+            (Artifact::Tree, _) => "true",
+            (Artifact::Model, 0) => "mkdir build && head -c 512M /dev/urandom >build/model",
+            (Artifact::Model, _) => EDIT_MODEL,
+        };
+        // Neither tool is to wait for the writes of the build, or for the clean-up of its last run.
+        let script = format!("{command} && echo v{number} >build/VERSION && sync && sleep 4");
+        eprint!("{}", lab["web1"].output(&script));
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {
     Baton,
-    /// `rsync -a --link-dest` over ssh into a new directory, and a link to that.
+    /// `rsync -a --link-dest` over ssh into a new directory on all servers at once, a sync, a switch of a link, and the
+    /// deletion of the oldest version.
     Rsync,
 }
 
@@ -41,18 +86,19 @@ struct Measurement {
 
 pub fn compare(options: &FilesOptions, runs: u32, alone: bool) {
     println!(
-        "| tool | first copy | update, until in service | until the command ends | blocked or paused | most memory in MiB: seed, receiver |\n|{}",
+        "| tool | first deployment | update, until in service | until the command ends | blocked or paused | most memory in MiB: seed, receiver |\n|{}",
         " --- |".repeat(6)
     );
     for tool in [Tool::Baton].into_iter().chain((!alone).then_some(Tool::Rsync)) {
         let lab = servers::start(&["web1", "web2"]);
-        tool.prepare(&lab);
+        tool.prepare(&lab, options);
         for _ in 0..options.busy {
             lab["web2"].output("systemd-run sh -c 'while :; do :; done'");
         }
-        let all = Vec::from_iter((0..=options.earlier + runs).map(|number| {
-            servers::build(&lab, number, (options.files, FILE_BYTES), CHANGED);
-            tool.deploy(&lab, &format!("v{number}"))
+        let earlier = options.earlier.unwrap_or(options.kept());
+        let all = Vec::from_iter((0..=earlier + runs).map(|number| {
+            options.build(&lab, number);
+            tool.deploy(&lab, options, number)
         }));
         let counted = &all[all.len() - runs as usize..];
         let memory = lab
@@ -61,8 +107,8 @@ pub fn compare(options: &FilesOptions, runs: u32, alone: bool) {
             .filter(|_| tool == Tool::Baton)
             .map(|it| format!("{:.0}", servers::peak_mib(it)));
         println!(
-            "| {tool:?} | {:.1} | {:.1} | {:.1} | {} of {} | {} |",
-            all[0].in_service,
+            "| {tool:?} | {:.2} | {:.2} | {:.2} | {} of {} | {} |",
+            all[0].done,
             median(counted.iter().map(|it| it.in_service)),
             median(counted.iter().map(|it| it.done)),
             all.iter().filter(|it| it.was_delayed).count(),
@@ -73,27 +119,29 @@ pub fn compare(options: &FilesOptions, runs: u32, alone: bool) {
 }
 
 impl Tool {
-    fn prepare(self, lab: &Lab) {
+    fn prepare(self, lab: &Lab, options: &FilesOptions) {
+        let members = Vec::from_iter(options.servers().iter().map(|name| &lab[*name]));
         match self {
-            Self::Baton => {
-                lab["web1"].put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
-                servers::form_mesh(
-                    lab,
-                    &[&lab["web2"]],
-                    "directory = '/srv/site'",
-                    "--min-healthy 1s",
-                );
-            }
+            Self::Baton => servers::form_mesh(lab, &members, "directory = '/srv/site'", ""),
             Self::Rsync => lab.allow_ssh("web1"),
         }
     }
 
-    fn deploy(self, lab: &Lab, version: &str) -> Measurement {
+    fn deploy(self, lab: &Lab, options: &FilesOptions, number: u32) -> Measurement {
+        let (version, oldest) =
+            (format!("v{number}"), i64::from(number) - i64::from(options.kept()));
+        let finish =
+            format!("sync -f /srv && ln -sfn {version} /srv/site && rm -rf /srv/v{oldest}");
+        let copy = |server: &&str| {
+            let (target, shell) =
+                if *server == "web1" { ("", "sh -c") } else { ("web2:", "ssh web2") };
+            format!(
+                "rsync -a --link-dest=/srv/site/ build/ {target}/srv/{version}/ && {shell} '{finish}' & "
+            )
+        };
         let command = match self {
             Self::Baton => format!("baton deploy ./build -g web --version {version}"),
-            Self::Rsync => format!(
-                "rsync -a --link-dest=/srv/site/ build/ web2:/srv/{version}/ && ssh web2 ln -sfn {version} /srv/site"
-            ),
+            Self::Rsync => String::from_iter(options.servers().iter().map(copy)) + "wait",
         };
         let shows = format!(
             "timeout {DEPLOY_TIMEOUT_SECS} bash -c 'until read -r shown </srv/site/VERSION && [ $shown = {version} ]; do sleep 0.05; done' 2>/dev/null"
@@ -105,7 +153,7 @@ impl Tool {
                 time_seconds(|| output = lab["web1"].output(&format!("{{ {command}; }} 2>&1")));
             let shown = shown.join().unwrap();
             eprintln!(
-                "{version} with {self:?}: in service after {shown:.1} s, done after {done:.1} s"
+                "{version} with {self:?}: in service after {shown:.2} s, done after {done:.2} s"
             );
             let was_held_up = ["blocked", "paused"].iter().any(|word| output.contains(word));
             if was_held_up {

@@ -37,7 +37,7 @@ enum Benchmark {
     Daily(daily::DailyOptions),
     /// A rolling deployment behind HAProxy and under load, beside Ansible.
     Rolling(rolling::RollingOptions),
-    /// An update of many small files until they are in service, beside rsync.
+    /// An update of many small files, or of a large one, until they are in service, beside rsync.
     Files(files::FilesOptions),
     /// An upload from a distant CI runner, as sources and as finished files.
     Upload,

@@ -55,7 +55,9 @@ pub fn form_mesh(lab: &Lab, members: &[&LabServer], settings: &str, policy: &str
         let status: Value = serde_json::from_str(&status).ok()?;
         (status["groups"][0]["members"] == members.len()).then_some(())
     });
-    lab["web1"].output(&format!("baton group set web {policy}"));
+    if !policy.is_empty() {
+        lab["web1"].output(&format!("baton group set web {policy}"));
+    }
 }
 
 /// Prepares a version in `/root/build`. Version 0 writes `count` files of `bytes` each. Later

@@ -106,7 +106,7 @@ impl GroupSources {
     }
 
     /// Returns the keys of a group's table that decide what runs and where, for display. The values
-    /// of `vars` may be secret, and are left out.
+    /// of `vars` and `check` may be secret, and are left out.
     pub fn display_keys(&self, group: &GroupName) -> BTreeMap<String, String> {
         let Some(table) = self.tables.get(group) else { return BTreeMap::new() };
         let display_path = |path: &PathBuf| path.display().to_string();
@@ -123,6 +123,8 @@ impl GroupSources {
             ("directory", table.directory.as_ref().map(display_path)),
             ("persist", join_non_empty(table.persist.iter().map(display_path).collect())),
             ("user", table.user.clone()),
+            ("owner", table.owner.clone()),
+            ("check", table.check.as_ref().map(|_| "(not shown)".to_owned())),
             ("env_file", table.env_file.as_ref().map(display_path)),
             ("engine", table.container.as_ref().map(|it| it.engine.to_string())),
             ("site", table.site.map(|it| format!("{it:?}").to_lowercase())),

@@ -14,7 +14,7 @@
 //! current/<group>                         a link to the tree that the group runs
 //! current/<group>+1, +2                   the same for each slot, where the group has two
 //! current/<group>+workers                 the same for adopted workers
-//! trash/                                  what is being removed
+//! trash/                                  what is being removed, and spare trees
 //! ```
 
 use baton_files::paths::CURRENT_LINKS_DIR;

@@ -43,6 +43,7 @@ mod reuse;
 mod scrub;
 mod seal;
 mod serve;
+mod spare;
 mod stamps;
 mod tree;
 mod verify;
@@ -121,7 +122,9 @@ struct State {
     /// LRU cache of the trees of staged releases. The most recently used one is last.
     cached_trees: Vec<(ReleaseId, Arc<Tree>)>,
     /// Directories in the trash that nobody is deleting yet.
-    retired_dirs: Vec<PathBuf>,
+    retired_dirs: Vec<(ServiceName, PathBuf)>,
+    /// Trees in the trash from which the next release of a service can start.
+    spare_trees: BTreeMap<ServiceName, PathBuf>,
     /// Counter for unique names of temporary files and directories.
     counter: u64,
 }

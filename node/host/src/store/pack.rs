@@ -27,6 +27,7 @@ use super::portion_sender::{
     LARGE_FILE_BYTES, PORTIONS_TOTAL_BYTES_MIN, PortionSender, PortionSink,
 };
 use super::reuse::make_dirs;
+use super::seal::FileOrigin;
 use super::tree::Tree;
 use super::{Store, disk, stamps};
 use crate::dir_handle::DirHandle;
@@ -168,7 +169,6 @@ impl Store {
         offer: &dyn Fn(&PackedRelease),
     ) -> Result<PackedRelease, StoreError> {
         let tree = dir.join(TREE);
-        make_dirs(&tree, &listing.entries)?;
         let (service, service_file) = find_service(request, source)?;
         let params = self.chunk_params(&service, listing.size_bytes);
         let counter =
@@ -183,31 +183,35 @@ impl Store {
         // Hard-link the files that are unchanged since the previous release. A stamp is the
         // metadata that reveals a change to a file.
         let entries_with_stamps = Vec::from_iter(listing.entries.iter().zip(&listing.stamps));
-        let tree_dir = DirHandle::open(&tree).at("open", &tree)?;
         let source_dir = DirHandle::open(source).at("open", source)?;
-        let mut entries = parallel::map_items(&entries_with_stamps, |(entry, stamp)| {
-            if let Some(previous_release) = &predecessor
-                && let Some(identical_entry) =
-                    previous_release.matching_entry(&source_dir, entry, **stamp)
-                && self.link_if_intact(
-                    &previous_release.files,
-                    (&tree_dir, &tree),
-                    identical_entry,
-                )?
+        let unchanged = parallel::map_items(&entries_with_stamps, |(entry, stamp)| {
+            let previous_release = predecessor.as_ref();
+            Ok::<_, StoreError>(
+                previous_release.and_then(|it| it.matching_entry(&source_dir, entry, **stamp)),
+            )
+        })?;
+        let unchanged = |index: usize| unchanged.get(index).copied().flatten();
+        let is_kept = self.start_from_spare((&service, &tree), &listing.entries, unchanged)?;
+        make_dirs(&tree, &listing.entries)?;
+        let tree_dir = DirHandle::open(&tree).at("open", &tree)?;
+        let mut entries = parallel::map_indices(listing.entries.len(), |index| {
+            if let Some((previous_release, entry)) = predecessor.as_ref().zip(unchanged(index))
+                && (is_kept.get(index) == Some(&true)
+                    || self.link_if_intact(&previous_release.files, (&tree_dir, &tree), entry)?)
             {
-                counter.add(1, size_of_entry(identical_entry));
-                return Ok(Some(identical_entry.clone()));
+                counter.add(1, size_of_entry(entry));
+                return Ok(Some(entry.clone()));
             }
             Ok::<_, StoreError>(None)
         })?;
-        let mut has_final_mode = Vec::from_iter(entries.iter().map(Option::is_some));
+        let mut origins = vec![FileOrigin::Linked; entries.len()];
         // Start with the largest files, so that their portions keep the network busy while the
         // small files are read.
         let files_to_copy = listing
             .entries
             .iter()
             .enumerate()
-            .filter(|(index, _)| has_final_mode.get(*index) == Some(&false));
+            .filter(|(index, _)| entries.get(*index).is_some_and(Option::is_none));
         let (mut large, small): (Vec<_>, Vec<_>) =
             files_to_copy.partition(|(_, it)| size_of_entry(it) >= LARGE_FILE_BYTES);
         large.sort_by_key(|(_, it)| Reverse(size_of_entry(it)));
@@ -228,7 +232,7 @@ impl Store {
                     )?
                 {
                     counter.add(1, size_of_entry(entry));
-                    return Ok((index, copy, true));
+                    return Ok((index, copy, FileOrigin::WrittenWhole));
                 }
                 let offer = |chunks: &[_]| {
                     portion_sender.iter().for_each(|sender| {
@@ -236,10 +240,10 @@ impl Store {
                     })
                 };
                 copy_entry(source, &tree, entry, params, &counter, &offer)
-                    .map(|copy| (index, copy, false))
+                    .map(|copy| (index, copy, FileOrigin::Filled))
             })?;
-            for (index, entry, got_final_mode) in copied {
-                has_final_mode.get_mut(index).into_iter().for_each(|flag| *flag = got_final_mode);
+            for (index, entry, origin) in copied {
+                origins.get_mut(index).into_iter().for_each(|it| *it = origin);
                 entries.get_mut(index).map(|it| it.replace(entry));
             }
         }
@@ -273,9 +277,8 @@ impl Store {
             self.state().offered.insert(packed.id, Arc::new(tree));
             offer(&packed);
         }
-        let stage_result = stamps::write(dir, (source, listing), started).and_then(|()| {
-            self.stage(dir, packed.id, &packed.header, &packed.manifest, &has_final_mode)
-        });
+        let stage_result = stamps::write(dir, (source, listing), started)
+            .and_then(|()| self.stage(dir, packed.id, &packed.header, &packed.manifest, &origins));
         if stage_result.is_err() {
             self.state().offered.remove(&packed.id);
             self.files.close(packed.id);

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::ReleaseId;
+use baton_base::id::{ReleaseId, ServiceName};
 
 use super::layout::Layout;
 use super::partial::lock_ignoring_poison;
@@ -49,13 +49,13 @@ impl Store {
     fn retire_one(&self, release: ReleaseId) -> Result<(), StoreError> {
         let dir = self.release_dir(release)?;
         let mut state = self.state();
-        state.staged.remove(&release);
+        let staged = state.staged.remove(&release);
         state.damaged.remove(&release);
         state.cached_trees.retain(|(id, _)| *id != release);
         drop(state);
         self.files.close(release);
         let trash = self.move_to_trash(&dir)?;
-        self.state().retired_dirs.push(trash);
+        self.state().retired_dirs.extend(staged.map(|it| (it.service, trash)));
         Ok(())
     }
 
@@ -76,10 +76,16 @@ impl Store {
     /// A directory cannot be removed. The next start tries again.
     pub fn purge(&self) -> Result<(), StoreError> {
         let _purging = lock_ignoring_poison(&self.purge_lock);
-        std::iter::from_fn(|| self.state().retired_dirs.pop()).try_for_each(|dir| self.delete(&dir))
+        let spare_trees = std::mem::take(&mut self.state().spare_trees);
+        let retired = std::iter::from_fn(|| self.pop_retired());
+        spare_trees.into_iter().chain(retired).try_for_each(|(_, dir)| self.delete(&dir))
     }
 
-    fn delete(&self, dir: &Path) -> Result<(), StoreError> {
+    pub(super) fn pop_retired(&self) -> Option<(ServiceName, PathBuf)> {
+        self.state().retired_dirs.pop()
+    }
+
+    pub(super) fn delete(&self, dir: &Path) -> Result<(), StoreError> {
         // Errors are harmless: any remaining file is removed with its directory, and only loses its
         // cached hash.
         let _ = disk::remove_files(dir, &self.hashes);

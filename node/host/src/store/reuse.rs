@@ -5,7 +5,7 @@
 //! power cut only with a sync per chunk. The files themselves are hashed instead, at gigabytes per
 //! second.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -45,6 +45,13 @@ struct ExistingContent {
     needed_bytes: u64,
 }
 
+impl ExistingContent {
+    fn linked(entry: &ManifestEntry) -> Self {
+        let valid_offsets = dedup::offsets(entry.kind.chunks()).map(|(offset, _)| offset).collect();
+        Self { valid_offsets, is_linked: true, ..Self::default() }
+    }
+}
+
 impl Store {
     pub(super) fn fill_from_local_data(
         &self,
@@ -52,24 +59,39 @@ impl Store {
         service: &ServiceName,
     ) -> Result<PartialTree, StoreError> {
         let is_resumed = tree.dir.exists();
-        make_dirs(&tree.dir, tree.manifest.entries())?;
         // The repair of a release starts from the release itself.
         let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
         let previous = previous.as_ref().and_then(|previous_tree| {
             Some((&*previous_tree.manifest, DirHandle::open(&previous_tree.dir).ok()?))
         });
-        let (entries, tree_dir) =
-            (tree.manifest.entries(), DirHandle::open(&tree.dir).at("open", &tree.dir)?);
-        let existing = parallel::map_items(entries, |entry| {
-            let leftover = if is_resumed { resume_file(&tree, entry)? } else { None };
-            let existing = leftover.map_or_else(
-                || start_file(self, (&tree_dir, &tree.dir), entry, previous.as_ref()),
-                Ok,
-            )?;
-            self.with_portions(existing, (&tree, service), entry)
-        })?;
+        let entries = tree.manifest.entries();
+        let unchanged = |index: usize| {
+            let (entry, (manifest, _)) = entries.get(index).zip(previous.as_ref())?;
+            (!entry.kind.chunks().is_empty() && manifest.get(entry.path.as_str()) == Some(entry))
+                .then_some(entry)
+        };
+        let is_kept = match is_resumed {
+            true => self.remove_surplus(&tree.dir, entries).map(|()| vec![false; entries.len()])?,
+            false => self.start_from_spare((service, &tree.dir), entries, unchanged)?,
+        };
+        make_dirs(&tree.dir, entries)?;
+        let tree_dir = DirHandle::open(&tree.dir).at("open", &tree.dir)?;
+        let existing = parallel::map_items(
+            &Vec::from_iter(entries.iter().zip(is_kept)),
+            |&(entry, is_kept)| {
+                if is_kept {
+                    return Ok(ExistingContent::linked(entry));
+                }
+                let leftover = if is_resumed { resume_file(&tree, entry)? } else { None };
+                let existing = leftover.map_or_else(
+                    || start_file(self, (&tree_dir, &tree.dir), entry, previous.as_ref()),
+                    Ok,
+                )?;
+                self.with_portions(existing, (&tree, service), entry)
+            },
+        )?;
         self.check_space(existing.iter().map(|file| file.needed_bytes).sum())?;
-        let mut valid_locations = BTreeSet::new();
+        let mut valid_locations = Vec::new();
         for (entry, file) in existing.iter().enumerate() {
             valid_locations.extend(
                 file.valid_offsets
@@ -77,6 +99,7 @@ impl Store {
                     .map(|&offset| ChunkLocation { entry_index: entry, offset }),
             );
         }
+        valid_locations.sort_unstable();
         let mut present = Bitmap::empty(tree.chunk_count());
         let mut resumed_bytes = 0;
         for (index, location) in self.copy_within(&tree, &valid_locations)? {
@@ -128,19 +151,20 @@ impl Store {
         })
     }
 
-    /// Copies each chunk from a location in `valid_locations` to its other locations. Returns the
+    /// Copies each chunk from a location in the sorted `valid_locations` to its other locations. Returns the
     /// index and the source location of each such chunk.
     fn copy_within(
         &self,
         tree: &Tree,
-        valid_locations: &BTreeSet<ChunkLocation>,
+        valid_locations: &[ChunkLocation],
     ) -> Result<Vec<(u32, ChunkLocation)>, StoreError> {
+        let is_valid = |location: &ChunkLocation| valid_locations.binary_search(location).is_ok();
         let copied = parallel::map_indices(tree.chunk_count() as usize, |index| {
             let (chunk, locations) = tree.chunk(index as u32)?;
-            let Some(&source) = locations.iter().find(|it| valid_locations.contains(it)) else {
+            let Some(&source) = locations.iter().find(|it| is_valid(it)) else {
                 return Ok(None);
             };
-            for &location in locations.iter().filter(|it| !valid_locations.contains(it)) {
+            for &location in locations.iter().filter(|it| !is_valid(it)) {
                 let corrupted_error = || StoreError::Corrupted {
                     path: tree.path(source.entry_index),
                     offset: source.offset,
@@ -287,12 +311,7 @@ fn start_file(
         return Ok(no_content);
     };
     if old == entry && store.link_if_intact(previous, (tree, dir), entry)? {
-        let offsets = dedup::offsets(chunks).map(|(offset, _)| offset).collect();
-        return Ok(ExistingContent {
-            valid_offsets: offsets,
-            is_linked: true,
-            ..ExistingContent::default()
-        });
+        return Ok(ExistingContent::linked(entry));
     }
     let path = path_in_tree(dir, &entry.path);
     let file = disk::open_to_fill(&path)?;

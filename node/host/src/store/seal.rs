@@ -12,7 +12,8 @@ use baton_release::manifest::{EntryKind, Manifest};
 
 use super::layout::TREE;
 use super::tree::Tree;
-use super::{StagedRelease, Store, disk};
+use super::{StagedRelease, Store, digest, disk};
+use crate::dir_handle::DirHandle;
 use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
@@ -25,6 +26,17 @@ const SYNCFS_FILES_MIN: u64 = 512;
 /// Mode of a release's top directory, which everyone may list. The entries below it have the modes
 /// from the release.
 pub(super) const ROOT_DIR_MODE: u32 = 0o755;
+
+/// How a file has come into a new tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileOrigin {
+    /// Hard link to a file of an earlier release. Setting its mode again would change the ctime there.
+    Linked,
+    /// Written in one piece from verified bytes, with its final mode.
+    WrittenWhole,
+    /// Filled with verified chunks, with a private mode.
+    Filled,
+}
 
 impl Store {
     /// Durably stages a release that has all of its chunks. A damaged release is repaired, and an
@@ -45,16 +57,31 @@ impl Store {
         }
         partial_tree.tree.writeback.close();
         let entries = partial_tree.is_linked.iter().enumerate();
-        let has_final_mode = Vec::from_iter(
-            entries.map(|(index, is_linked)| *is_linked || partial_tree.tree.has_final_mode(index)),
-        );
-        self.stage(
-            &partial.dir,
-            release,
-            &partial.header,
-            &partial_tree.tree.manifest,
-            &has_final_mode,
-        )
+        let origins = Vec::from_iter(entries.map(|(index, is_linked)| match is_linked {
+            true => FileOrigin::Linked,
+            false if partial_tree.tree.has_final_mode(index) => FileOrigin::WrittenWhole,
+            false => FileOrigin::Filled,
+        }));
+        self.stage(&partial.dir, release, &partial.header, &partial_tree.tree.manifest, &origins)
+    }
+
+    /// Spares the files that were just written another reading. Nobody else can reach `tree` yet.
+    fn cache_written(
+        &self,
+        tree: &Path,
+        manifest: &Manifest,
+        origins: &[FileOrigin],
+    ) -> Result<(), StoreError> {
+        let files = DirHandle::open(tree).at("open", tree)?;
+        let written = manifest.entries().iter().zip(origins).filter(|(entry, origin)| {
+            **origin != FileOrigin::Linked && matches!(entry.kind, EntryKind::File { .. })
+        });
+        parallel::map_items(&Vec::from_iter(written), |(entry, _)| {
+            let stat = files.stat(&entry.path).at("look at", tree)?;
+            self.hashes.insert_written((&stat).into(), digest(entry.kind.chunks()));
+            Ok(())
+        })
+        .map(drop)
     }
 
     /// Finishes the tree in `dir` and moves it to the staged releases.
@@ -64,9 +91,10 @@ impl Store {
         release: ReleaseId,
         header: &Header,
         manifest: &Arc<Manifest>,
-        has_final_mode: &[bool],
+        origins: &[FileOrigin],
     ) -> Result<(), StoreError> {
-        finalize_tree(&dir.join(TREE), manifest, has_final_mode)?;
+        finalize_tree(&dir.join(TREE), manifest, origins)?;
+        self.cache_written(&dir.join(TREE), manifest, origins)?;
         // Programs read a plain release in the group's directory, which decides who may.
         disk::set_mode(dir, if header.source_kind.is_plain() { 0o700 } else { ROOT_DIR_MODE })?;
         disk::sync_dir(dir)?;
@@ -109,20 +137,18 @@ impl Store {
     }
 }
 
-/// Creates the symlinks of a fully written tree, sets its modes, and syncs it. `has_final_mode`
-/// marks the files that already have their final mode. Setting it again would change the ctime of a
-/// file that is shared with an earlier release.
+/// Creates the symlinks of a fully written tree, sets its modes, and syncs it.
 pub(super) fn finalize_tree(
     tree: &Path,
     manifest: &Manifest,
-    has_final_mode: &[bool],
+    origins: &[FileOrigin],
 ) -> Result<(), StoreError> {
     // The tree is on one file system, so one sync covers it all.
     let uses_syncfs = manifest.file_count() >= SYNCFS_FILES_MIN;
     let mut files = Vec::new();
     let mut dirs = vec![(tree.to_owned(), ROOT_DIR_MODE)];
     for (index, entry) in manifest.entries().iter().enumerate() {
-        let has_final_mode = has_final_mode.get(index) == Some(&true);
+        let has_final_mode = origins.get(index).is_some_and(|it| *it != FileOrigin::Filled);
         if uses_syncfs && has_final_mode {
             continue;
         }

@@ -6,25 +6,28 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, inodes};
 use super::in_use::UseKind;
 use super::locked::{LOCK, LockedDirectory, NEW_RECORD, Priority, View};
 use super::record::{ContentHasher, EntryContent, ViewRecord, read_content, record_key, walk};
 use super::switch::{LINKING_MARKER, VIEWS_KEPT};
 use super::user_data::{ArchiveKind, is_same_file};
 use super::view::copy_with_metadata;
-use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, database, fs_step};
+use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, SPARE, database, fs_step};
 use baton_base::backoff::Backoff;
 use baton_host::nginx::site_rules::PREVIOUS_VIEW_LINK;
 use baton_host::store::sibling_tree;
 
 /// Delays before the attempts to delete old views, while other work has the lock or a process uses a view.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+
+/// A smaller view is linked anew in a few milliseconds.
+const SPARE_ENTRIES_MIN: usize = if cfg!(test) { 1 } else { 512 };
 
 const ALL_USES: [UseKind; 3] = [UseKind::Mount, UseKind::WorkingDirectory, UseKind::File];
 
@@ -123,7 +126,9 @@ impl LockedDirectory<'_> {
                     should_delete || Some(view) == reusable_view
                 }
                 CleanupPhase::AfterSwitch => true,
-                CleanupPhase::Background => should_delete || is_stable,
+                CleanupPhase::Background => {
+                    should_delete || is_stable || Some(view) == views.iter().rev().nth(1)
+                }
             };
             if !should_check {
                 continue;
@@ -132,7 +137,7 @@ impl LockedDirectory<'_> {
                 self.archive_edits(*view, Some(tree), next_view.number, &mut archived_edits);
             let result = archive_result.and_then(|record| {
                 match record.filter(|_| should_delete && phase != CleanupPhase::AfterSwitch) {
-                    Some(record) => self.delete(*view, &record),
+                    Some(record) => self.delete(*view, &record, phase != CleanupPhase::NoRoom),
                     None => Ok(()),
                 }
             });
@@ -157,13 +162,13 @@ impl LockedDirectory<'_> {
     /// release of the service.
     pub(super) fn delete_all(&self, tree: Option<&Path>) -> io::Result<()> {
         let (switch_number, mut archived_edits) = (self.next_number()?, BTreeSet::new());
-        [CURRENT, PREVIOUS_VIEW_LINK, NEW, NEW_RECORD, LINKING_MARKER]
+        [CURRENT, PREVIOUS_VIEW_LINK, NEW, SPARE, NEW_RECORD, LINKING_MARKER]
             .iter()
             .try_for_each(|name| self.views.remove_all(name))?;
         for view in self.list_views()? {
             let archive_result = self.archive_edits(view, tree, switch_number, &mut archived_edits);
             let result = archive_result.and_then(|maybe_record| {
-                maybe_record.map_or(Ok(()), |record| self.delete(view, &record))
+                maybe_record.map_or(Ok(()), |record| self.delete(view, &record, false))
             });
             self.warn_on_error(&format!("the earlier copy {} stays", view.number), result);
         }
@@ -278,31 +283,56 @@ impl LockedDirectory<'_> {
         self.record(view).is_none_or(|record| record.release_entries.keys().all(has))
     }
 
-    fn delete(&self, view: View, record: &ViewRecord) -> io::Result<()> {
+    /// Deletes a view. If it `may_be_recycled`, the links that the current view has too become the spare view.
+    fn delete(&self, view: View, record: &ViewRecord, may_be_recycled: bool) -> io::Result<()> {
         // Write the record first, so that a partly deleted view is recognized as incomplete.
         if self.record(view).is_none() {
             self.write_record(view, record)?;
         }
-        self.delete_recorded_entries(&self.open(view)?, Path::new(""), record)?;
-        fs_step::remove_dir(&self.views.join(view.name()))?;
+        let is_recycled = may_be_recycled
+            && record.release_entries.len() >= SPARE_ENTRIES_MIN
+            && self.views.stat(SPARE).is_err();
+        let twin = self.current().filter(|_| is_recycled).and_then(|it| self.open(it).ok());
+        let (root, path) = (self.open(view)?, self.views.join(view.name()));
+        self.delete_recorded_entries((&root, twin.as_ref()), Path::new(""), record)?;
+        if twin.is_some() {
+            fs_step::rename(&path, &self.views.join(SPARE))?;
+        } else {
+            fs_step::remove_dir(&path)?;
+        }
         [view.link_name(), view.record_name()]
             .iter()
             .try_for_each(|name| self.views.remove_all(name))
     }
 
+    /// Deletes the entries that baton has made, except for those that the `twin` directory has too.
     fn delete_recorded_entries(
         &self,
-        dir: &DirHandle,
+        (dir, twin): (&DirHandle, Option<&DirHandle>),
         parent: &Path,
         record: &ViewRecord,
     ) -> io::Result<()> {
+        let twin_inodes = twin.map(inodes).transpose()?.unwrap_or_default();
         for entry in dir.entries()? {
             self.check_interrupted()?;
-            let (name, metadata) = (entry.file_name(), entry.metadata()?);
-            let (entry_path, path) = (entry.path(), parent.join(&name));
+            let name = entry.file_name();
+            if entry.file_type()?.is_file() && twin_inodes.get(&name) == Some(&entry.ino()) {
+                continue;
+            }
+            let (entry_path, path, metadata) =
+                (entry.path(), parent.join(&name), entry.metadata()?);
             if metadata.is_dir() {
-                self.delete_recorded_entries(&dir.open_subdir(Path::new(&name))?, &path, record)?;
-                fs_step::remove_dir(&entry_path)?;
+                // Any other directory may have an ACL.
+                let twin = twin.filter(|_| metadata.mode() & 0o005 == 0o005);
+                let twin = twin.and_then(|it| it.open_subdir(name.as_ref()).ok());
+                self.delete_recorded_entries(
+                    (&dir.open_subdir(name.as_ref())?, twin.as_ref()),
+                    &path,
+                    record,
+                )?;
+                if twin.is_none() {
+                    fs_step::remove_dir(&entry_path)?;
+                }
                 continue;
             }
             // A cron job may have written the file since the edits were archived, so read it again
@@ -314,6 +344,8 @@ impl LockedDirectory<'_> {
                     true => self.hashes.cache.unlink(dir, name.as_ref(), || dir.unlink(&name))?,
                     false => dir.unlink(&name)?,
                 }
+            } else if twin.is_some() {
+                return Err(io::ErrorKind::DirectoryNotEmpty.into());
             }
         }
         Ok(())

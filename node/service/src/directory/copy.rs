@@ -1,27 +1,28 @@
 //! Copies the entries of a release into a new view (the copy that other programs read). A file that
 //! an earlier view, the *donor*, already has is hard-linked from there, and takes no extra space.
 //! A stable view links the files of the store itself, if both are on one file system.
-//! The new view may start from a *draft*: a partial copy that was made ahead of time.
+//! The new view may start from a *draft*: a partial copy that was made ahead of time, or an earlier view.
 
 use std::cell::OnceCell;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirEntry, Metadata};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
 use super::dir_ops::DirOps as _;
-use super::dir_ops::{DirHandle, DirPermissions};
+use super::dir_ops::{DirHandle, DirPermissions, inodes};
 use super::locked::{LockedDirectory, View};
 use super::record::{EntryContent, ViewRecord, read_content, record_key};
 use super::view::ServedFile;
 use super::{LinkMode, NEW, fs_step};
 use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
+use baton_files::walk::RELEASE_MODE_BITS;
+use baton_release::manifest::EntryKind;
 
 /// A release with at least this many entries is copied on several threads.
 pub(super) const PARALLEL_ENTRIES_MIN: usize = 1000;
@@ -57,6 +58,8 @@ struct ViewCopier<'a> {
     /// Root of the new view. Other users cannot enter it until it gets its final permissions, so
     /// plain paths are safe here.
     root: PathBuf,
+    /// The daemon's user.
+    user: u32,
     should_yield: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -109,20 +112,16 @@ impl LockedDirectory<'_> {
                 .chain([SERVICE_FILE.into()])
                 .collect(),
             root: self.views.join(NEW),
+            user: rustix::process::geteuid().as_raw(),
             should_yield,
         };
         if !copier.root.exists() {
             fs_step::create_dir(&copier.root, 0o700)?;
         }
-        let is_large = self
-            .directory
-            .manifest
-            .as_ref()
-            .is_some_and(|manifest| manifest.entries().len() >= PARALLEL_ENTRIES_MIN);
         let (mut all_entries, mut pending_dirs) = (CopiedEntries::default(), vec![PathBuf::new()]);
         while !pending_dirs.is_empty() {
             let copy = |path: &PathBuf| copier.copy_dir(path);
-            let results = match is_large {
+            let results = match self.directory.is_large() {
                 true => parallel::map_items(&pending_dirs, copy)?,
                 false => pending_dirs.iter().map(copy).collect::<io::Result<_>>()?,
             };
@@ -142,9 +141,10 @@ impl ViewCopier<'_> {
     fn copy_dir(&self, path: &Path) -> io::Result<CopiedEntries> {
         let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
         let handle = DirHandle::open(&self.root.join(path))?;
-        let (mut drafted_names, mut copied) =
-            (handle.names()?.collect_set(), CopiedEntries::default());
+        let (mut drafted, mut copied) = (inodes(&handle)?, CopiedEntries::default());
         let served_dir = self.served_dir.open_subdir(path).ok();
+        let served_if_needed = served_dir.as_ref().filter(|_| !drafted.is_empty());
+        let served = served_if_needed.and_then(|it| inodes(it).ok()).unwrap_or_default();
         let shared_dir =
             self.shared_tree.as_ref().map(|tree| tree.open_subdir(path)).transpose()?;
         let target_dir = TargetDir { handle, path, served_dir, shared_dir, donors };
@@ -153,16 +153,66 @@ impl ViewCopier<'_> {
                 return Ok(CopiedEntries::default());
             }
             let entry = entry?;
-            let (name, metadata) = (entry.file_name(), entry.metadata()?);
+            let name = entry.file_name();
             let path = path.join(&name);
-            if !self.excluded_paths.contains(&path) {
-                let is_drafted = drafted_names.remove(&name);
-                let original = ReleaseEntry { entry, name, path, metadata, is_drafted };
-                self.copy_entry(&target_dir, original, &mut copied)?;
+            if self.excluded_paths.contains(&path) {
+                continue;
             }
+            let mut drafted_inode = drafted.remove(&name);
+            if let Some(inode) = drafted_inode.take_if(|it| served.get(&name) == Some(it)) {
+                if let Some(content) =
+                    self.content_if_unchanged(&target_dir, (&entry, &path), inode)
+                {
+                    copied.files.push((record_key(&path), content));
+                    continue;
+                }
+                self.remove_drafted(&target_dir, &name)?;
+            }
+            let (metadata, is_drafted) = (entry.metadata()?, drafted_inode.is_some());
+            let original = ReleaseEntry { entry, name, path, metadata, is_drafted };
+            self.copy_entry(&target_dir, original, &mut copied)?;
         }
-        drafted_names.iter().try_for_each(|name| target_dir.handle.remove_all(name))?;
+        drafted.keys().try_for_each(|name| self.remove_drafted(&target_dir, name))?;
         Ok(copied)
+    }
+
+    /// Returns the content of a file whose `inode` both the draft and the served view have, if that is
+    /// still right. This is so for most files, and takes at most one system call.
+    fn content_if_unchanged(
+        &self,
+        target_dir: &TargetDir<'_>,
+        (original, path): (&DirEntry, &Path),
+        inode: u64,
+    ) -> Option<EntryContent> {
+        let entry = self.locked.directory.manifest.as_ref()?.get(path.to_str()?)?;
+        let (EntryKind::File { mode, .. }, content) =
+            (&entry.kind, EntryContent::from_chunks(entry.kind.chunks())?)
+        else {
+            return None;
+        };
+        if self.shared_tree.is_some() {
+            return (original.ino() == inode).then_some(content);
+        }
+        let stat = target_dir.handle.stat(original.file_name()).ok()?;
+        // A file that not everybody may read gets the owner that it has in the store.
+        let is_unchanged = mode & 0o004 != 0
+            && self.served_record.as_ref()?.is_from_release(path, &content)
+            && (stat.st_uid, u64::from(stat.st_mode & 0o7777))
+                == (self.user, u64::from(mode & RELEASE_MODE_BITS))
+            && self.locked.hashes.cache.get((&stat).into()) == content.digest();
+        is_unchanged.then_some(content)
+    }
+
+    fn remove_drafted(
+        &self,
+        TargetDir { handle, .. }: &TargetDir<'_>,
+        name: &OsStr,
+    ) -> io::Result<()> {
+        let remove = || handle.remove_all(name);
+        match handle.join(name).symlink_metadata()?.is_file() {
+            true => self.locked.hashes.cache.unlink(handle, name.as_ref(), remove),
+            false => remove(),
+        }
     }
 
     fn copy_entry(
@@ -228,7 +278,7 @@ impl ViewCopier<'_> {
             content,
         )?;
         if matching_metadata.is_none() {
-            target_dir.handle.remove_all(&original.name)?;
+            self.remove_drafted(target_dir, &original.name)?;
         }
         Ok(matching_metadata)
     }
@@ -240,11 +290,9 @@ impl ViewCopier<'_> {
         ReleaseEntry { entry, path, metadata, .. }: &ReleaseEntry,
     ) -> io::Result<EntryContent> {
         let manifest = self.locked.directory.manifest.as_ref().filter(|_| metadata.is_file());
-        match manifest.and_then(|it| it.get(path.to_str()?)).map(|it| it.kind.chunks()) {
-            Some([chunk]) => Ok(EntryContent::File(chunk.hash.0.into())),
-            Some(chunks @ [_, _, ..]) => Ok(EntryContent::Chunks(chunks.to_vec())),
-            _ => read_content(&entry.path()),
-        }
+        let known = manifest
+            .and_then(|it| EntryContent::from_chunks(it.get(path.to_str()?)?.kind.chunks()));
+        known.map_or_else(|| read_content(&entry.path()), Ok)
     }
 
     /// Hard-links the store's file, if this view shares them.
@@ -275,7 +323,8 @@ impl ViewCopier<'_> {
                 owner_mode_size(&metadata) == owner_mode_size(original)
                     && self.locked.hashes.matches(entry_path, &metadata, content)?
             }
-            None => metadata.is_dir(),
+            // Another user could redirect the paths below a directory of a spare view.
+            None => metadata.is_dir() && metadata.uid() == self.user,
         };
         Ok(is_same.then_some(metadata))
     }

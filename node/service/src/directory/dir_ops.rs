@@ -1,10 +1,11 @@
 //! File system changes relative to an open directory handle. Each change is one [`fs_step`], and
 //! the daemon may be killed after any of them.
 
-use std::ffi::OsStr;
-use std::fs::Permissions;
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirEntryExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
 pub(crate) use baton_host::dir_handle::{DirHandle, DirPermissions};
@@ -107,6 +108,11 @@ impl DirOps for DirHandle {
         fs_step::fault_point()?;
         baton_host::kernel::sync_file_system(self.file())
     }
+}
+
+/// Returns the inode of each entry. This takes no system call for each.
+pub(super) fn inodes(dir: &DirHandle) -> io::Result<HashMap<OsString, u64>> {
+    fs::read_dir(dir.path())?.map(|entry| entry.map(|it| (it.file_name(), it.ino()))).collect()
 }
 
 /// Creates a directory with exactly this mode, unless the name exists. `path` must come from a

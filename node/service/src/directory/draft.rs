@@ -16,7 +16,7 @@ use baton_host::hash_cache::{HashCache, has_reliable_ctime};
 use super::cleanup::CleanupPhase;
 use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
-use super::{DirHandle, GroupDirectory, LinkMode, NEW};
+use super::{DirHandle, DirPermissions, GroupDirectory, LinkMode, NEW, SPARE, fs_step};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -96,10 +96,16 @@ impl GroupDirectory {
 }
 
 impl LockedDirectory<'_> {
-    /// Keeps the draft if it belongs to `release`. Otherwise removes whatever is at `new`.
+    /// Keeps the draft if it belongs to `release`. Otherwise replaces whatever is at `new` with the spare view.
     pub(super) fn resume_draft(&self, release: ReleaseId) -> io::Result<()> {
         let draft_exists = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
         let is_drafted = self.directory.draft.replace(None) == Some(release) && draft_exists;
-        if is_drafted { Ok(()) } else { self.views.remove_all(NEW) }
+        if is_drafted {
+            return Ok(());
+        }
+        self.views.remove_all(NEW)?;
+        let Ok(spare) = self.views.open_subdir(SPARE.as_ref()) else { return Ok(()) };
+        spare.set_permissions(DirPermissions { mode: 0o700, ..self.views.permissions()? })?;
+        fs_step::rename(&self.views.join(SPARE), &self.views.join(NEW))
     }
 }

@@ -9,6 +9,7 @@
 //! /srv/.shop.baton/7-<release>/         a view; the number grows with each switch
 //! /srv/.shop.baton/7.record             what baton put into that view
 //! /srv/.shop.baton/7.link               spare link to it, for a rollback on a full disk
+//! /srv/.shop.baton/spare/               links from which the next view of a large release starts
 //! /srv/.shop.baton/writable-<release>/  the `writable` paths of a files-only release
 //! /srv/.shop.baton/current              link to the current view, replaced atomically
 //! /srv/.shop.baton/former               link to the previous view, briefly after a switch
@@ -78,6 +79,9 @@ pub use notes::DeployNotes;
 
 const CURRENT: &str = "current";
 const LOCAL_FILES: &str = "own";
+
+/// A view out of service, with only the links that the current one has too. The next view starts from it.
+const SPARE: &str = "spare";
 
 /// Temporary name of a link or view, before it is renamed into place.
 const NEW: &str = "new";
@@ -162,6 +166,11 @@ impl GroupDirectory {
     /// views, baton's symlinks still show this.
     pub fn has_views(&self) -> bool {
         self.views.exists() || self.is_link() || self.contains_view_link(&self.path)
+    }
+
+    /// Returns whether a pass over all files of the release to publish takes a noticeable time.
+    fn is_large(&self) -> bool {
+        self.manifest.as_ref().is_some_and(|it| it.entries().len() >= copy::PARALLEL_ENTRIES_MIN)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -52,7 +52,16 @@ impl EntryContent {
         }
     }
 
-    fn digest(&self) -> Option<blake3::Hash> {
+    /// Returns the content of a file of a manifest, unless it is empty.
+    pub(super) fn from_chunks(chunks: &[ChunkRef]) -> Option<Self> {
+        match chunks {
+            [] => None,
+            [chunk] => Some(Self::File(chunk.hash.0.into())),
+            chunks => Some(Self::Chunks(chunks.to_vec())),
+        }
+    }
+
+    pub(super) fn digest(&self) -> Option<blake3::Hash> {
         match self {
             Self::File(hash) => Some(*hash),
             Self::Chunks(chunks) => Some(digest(chunks)),

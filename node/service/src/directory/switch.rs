@@ -104,8 +104,8 @@ impl LockedDirectory<'_> {
             "users' files stay in the hidden directory",
             self.move_to_user_data(view.number),
         );
-        // The search for edits may read a whole model, so it runs in the background there.
-        if !is_stable {
+        // The search for edits may read a whole model or tree, so it runs in the background there.
+        if !is_stable && !self.directory.is_large() {
             self.clean_up(view, tree, CleanupPhase::AfterSwitch);
         }
         Ok(())

@@ -18,6 +18,7 @@ use crate::cluster::group::{Group, GroupMember, MemberState};
 use crate::cluster::job::{OpenRun, RunId};
 use crate::cluster::maintenance::Maintenance;
 use crate::cluster::permit::{Permit, RolloutStep};
+use crate::cluster::policy::Policy;
 use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
@@ -151,6 +152,7 @@ impl DesiredState {
             }),
             last_rollout: group.last_rollout(),
             min_healthy: cluster.min_healthy(group),
+            may_skip_min_healthy: group.policy.min_healthy == Policy::default().min_healthy,
             is_rollback: group.is_rolling_back(),
             shares_failures: group.members.len() > 1,
             is_last_server: is_last_server(cluster, group, node),

@@ -148,6 +148,7 @@ fn parallel_copy_is_complete_and_shares_only_unedited_files() {
     let show = |number: u8| {
         let tree = server.root.path().join(format!("v{number}"));
         server.directory.publish(ReleaseId([number; 32]), &tree, LinkMode::Whole).unwrap();
+        assert!(server.directory.delete_old_views(&tree));
     };
     show(1);
     server.write("shop/d0/e0/f0", "D0/E0/F0");
@@ -158,6 +159,21 @@ fn parallel_copy_is_complete_and_shares_only_unedited_files() {
         assert_eq!(links, if path == "d0/e0/f0" { 1 } else { 2 }, "{path}");
     }
     assert_eq!(server.read("shop.baton-data/edited-2/d0/e0/f0").unwrap(), "D0/E0/F0");
+
+    // From the fifth view on, the oldest one is recycled. Only settled files are cached.
+    let long_ago = std::time::SystemTime::UNIX_EPOCH;
+    let open = |path: &str| fs::File::open(server.root.path().join(path)).unwrap();
+    paths.iter().for_each(|path| open(&format!("shop/{path}")).set_modified(long_ago).unwrap());
+    [1, 2, 1].into_iter().for_each(show);
+    let recycled = open(".shop.baton/spare/d1");
+    server.write("shop/d1/e1/f1", "D1/E1/F1");
+    server.write("shop/d1/e1/added", "added");
+    show(2);
+    assert_eq!(open("shop/d1").metadata().unwrap().ino(), recycled.metadata().unwrap().ino());
+    assert!(paths.iter().all(|path| server.read(&format!("shop/{path}")).as_ref() == Some(path)));
+    assert_eq!(server.read("shop/d1/e1/added"), None);
+    assert_eq!(server.read("shop.baton-data/edited-6/d1/e1/f1").unwrap(), "D1/E1/F1");
+    assert_eq!(server.read("shop.baton-data/edited-6/d1/e1/added").unwrap(), "added");
 }
 
 /// Returns a manifest that always passes the disk space check for a draft.

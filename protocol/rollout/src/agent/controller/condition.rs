@@ -142,7 +142,7 @@ impl ServiceController {
         let proven_at = self.installed_ready_since().map(|ready_since| {
             match self.active.proven_since == Some(ready_since) {
                 true => ready_since,
-                false => ready_since.after(self.assignment.min_healthy),
+                false => ready_since.after(self.min_healthy),
             }
         });
         match self.active.condition(now, proven_at) {

@@ -47,6 +47,7 @@ mod weight;
 pub mod withdrawal;
 mod workers;
 
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use crate::agent::balancer::TrafficUpdate;
@@ -139,6 +140,8 @@ pub struct ServiceController {
     /// Whether a balancer checks only the whole server, and so cannot tell the slots apart.
     is_checked_as_whole: bool,
     files_report: FilesReport,
+    /// Time for which the active instance must be ready.
+    min_healthy: Duration,
     visits: ServiceVisits,
     /// Time by which the process that was started last must be ready.
     ready_deadline: Instant,
@@ -198,6 +201,7 @@ impl ServiceController {
             is_unadopt_interrupted: false,
             is_checked_as_whole: false,
             files_report: FilesReport::default(),
+            min_healthy: Duration::MAX,
             visits: ServiceVisits::default(),
             ready_deadline: Instant::ZERO,
             has_explicit_deadline: false,

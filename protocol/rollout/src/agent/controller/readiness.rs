@@ -8,6 +8,7 @@
 use core::time::Duration;
 
 use crate::agent::balancer::InstanceTraffic;
+use crate::agent::releases::ReleaseManager;
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::cluster::permit::PermitPhase;
 use baton_base::failpoint::{self, Failpoint};
@@ -20,7 +21,7 @@ use super::drain::return_delay;
 use super::output::{BalancerInstruction, ServiceAction, TrafficHook};
 use super::state::ServiceState;
 use super::timing::{REPEAT_INTERVAL, probe_time};
-use super::{ControllerContext, ServiceController};
+use super::{Assignment, ControllerContext, ServiceController};
 
 pub(super) fn start_timeout(spec: Option<&ServiceSpec>) -> Duration {
     spec.map_or(Duration::from_secs(60), |spec| spec.ready.deadline)
@@ -93,6 +94,21 @@ impl ServiceController {
         }
     }
 
+    /// Sets how long the active instance must be ready. Files get no such time by default, unless something
+    /// could show a failure meanwhile.
+    pub(super) fn update_min_healthy(&mut self, release_manager: &ReleaseManager) {
+        let Assignment { may_skip_min_healthy, is_watched, has_hooks, site, .. } = &self.assignment;
+        let is_unobserved = |spec: &ServiceSpec| {
+            spec.is_files_only
+                && spec.ready.probe == ReadinessProbe::Nothing(())
+                && spec.workers.is_empty()
+        };
+        let skips = *may_skip_min_healthy
+            && !(*is_watched || *has_hooks || site.is_some())
+            && self.active.spec(release_manager).is_some_and(is_unobserved);
+        self.min_healthy = if skips { Duration::ZERO } else { self.assignment.min_healthy };
+    }
+
     /// Clears the readiness if no probe has run for two probe periods. A single probe may be late
     /// on a busy machine.
     pub(super) fn expire_readiness(&mut self, context: ControllerContext<'_>) {
@@ -106,8 +122,7 @@ impl ServiceController {
     /// the balancer, `return_delay` must also have passed since it was told to send, because a
     /// service whose drain was canceled has been ready all along.
     pub(super) fn proven_at(&self, ready_since: Instant, spec: Option<&ServiceSpec>) -> Instant {
-        let healthy_at =
-            ready_since.max(self.active.visits.passed_at()).after(self.assignment.min_healthy);
+        let healthy_at = ready_since.max(self.active.visits.passed_at()).after(self.min_healthy);
         let are_balancers_unreadable = self.traffic_update.is_some_and(|(_, update)| {
             update.for_slot(self.active.slot) == InstanceTraffic::Unread(())
         });
@@ -132,8 +147,8 @@ impl ServiceController {
     /// Whether only the balancers keep the service from being proven under its permit.
     pub(super) fn waits_for_balancer(&self, now: Instant) -> bool {
         let ready_since = self.target.and_then(|target| self.active.process.ready_since(target));
-        let is_healthy = ready_since
-            .is_some_and(|ready_since| now >= ready_since.after(self.assignment.min_healthy));
+        let is_healthy =
+            ready_since.is_some_and(|ready_since| now >= ready_since.after(self.min_healthy));
         is_healthy && !self.receives_traffic(now)
     }
 

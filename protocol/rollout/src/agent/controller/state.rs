@@ -168,6 +168,7 @@ impl ServiceState {
 impl ServiceController {
     /// Takes every step that is due now.
     pub fn advance(&mut self, context: ControllerContext<'_>) {
+        self.update_min_healthy(context.release_manager);
         self.expire_readiness(context);
         self.update_weights(context);
         self.retarget(context);

@@ -36,7 +36,7 @@ impl ServiceController {
         let wake_times = match &self.state {
             ServiceState::Steady => {
                 let ready_since = self.installed_ready_since();
-                let proof_at = ready_since.map(|since| since.after(self.assignment.min_healthy));
+                let proof_at = ready_since.map(|since| since.after(self.min_healthy));
                 [
                     self.active.restart_policy.restart_at(),
                     proof_at,

@@ -148,6 +148,7 @@ impl Holder {
                 catch_up_release: None,
                 last_rollout: None,
                 min_healthy: Duration::from_secs(1),
+                may_skip_min_healthy: false,
                 attempt: None,
                 held_permit: None,
                 is_watched: false,

@@ -595,3 +595,32 @@ fn crashes_of_green_count_and_those_of_blue_do_not() {
         assert_eq!(crashes.map(|report| (report.release, report.count)), expected);
     }
 }
+
+#[test]
+fn files_are_proven_at_once_unless_something_observes_them() {
+    let is_proven_at_once = |file: &str, may_skip, has_activation| {
+        let spec = parse(file).unwrap().spec;
+        let mut holder = Holder::with_spec(None, spec.as_ref());
+        holder.assignment.may_skip_min_healthy = may_skip;
+        holder.assignment.has_activation = has_activation;
+        holder.sync_log();
+        holder.find_running(Some(Holder::old_release()));
+        holder.run_seconds(1);
+        holder.grant();
+        holder.echo_begin();
+        holder.persist_journal(0);
+        let report = |holder: &mut Holder, event| {
+            holder.handle(Input::Service(Slot::First.with_name(&web()), event));
+        };
+        if has_activation {
+            report(&mut holder, ServiceEvent::Exited { reason: "replaced".into() });
+        }
+        holder.persist_journal(1);
+        report(&mut holder, ServiceEvent::Started { release: Holder::new_release() });
+        holder.pass_probe();
+        holder.has_proved()
+    };
+    assert!(is_proven_at_once("[files]", true, false) && is_proven_at_once("[files]", true, true));
+    assert!(!is_proven_at_once("[files]", false, true), "a check, or a time of the admin's");
+    assert!(!is_proven_at_once("[files]\n[ready]\nhttp = 'http://127.0.0.1:80/'", true, false));
+}

@@ -1,0 +1,251 @@
+//! Recycles the tree of a retired release. Most of its files are hard links to those of the newest
+//! release, so the next release can start from it, and link only what has changed.
+//!
+//! A *spare* tree stays in the trash, which a restart empties. It has only links that the newest release
+//! has too, and so takes no blocks of its own.
+
+use std::fs::{self, DirEntry};
+use std::io;
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use baton_base::id::ServiceName;
+use baton_files::error::{IoContext as _, StoreError};
+use baton_files::parallel;
+use baton_release::manifest::{EntryKind, ManifestEntry};
+use baton_rollout::agent::releases::CheckScope;
+use rustix::process::geteuid;
+
+use super::layout::TREE;
+use super::owner::is_restricted;
+use super::partial::lock_ignoring_poison;
+use super::{Store, disk};
+use crate::dir_handle::DirHandle;
+
+/// A smaller tree is linked anew in a few milliseconds.
+const FILES_MIN: u64 = if cfg!(test) { 1 } else { 512 };
+
+/// Mode bits of a directory that anybody may read and that its owner may change. Any other one may have
+/// another owner or an ACL.
+const ORDINARY_DIRECTORY: u32 = 0o705;
+
+impl Store {
+    /// Like [`Self::purge`], but keeps one spare tree for each service.
+    ///
+    /// # Errors
+    /// A directory cannot be removed. The next start tries again.
+    pub fn recycle(&self) -> Result<(), StoreError> {
+        let _purging = lock_ignoring_poison(&self.purge_lock);
+        while let Some((service, dir)) = self.pop_retired() {
+            // It may have the last links to files of the release that has just been retired.
+            let earlier_spare = self.state().spare_trees.remove(&service);
+            earlier_spare.map_or(Ok(()), |spare| self.delete(&spare))?;
+            match self.make_spare(&service, &dir) {
+                Ok(spare) => self.state().spare_trees.extend(spare.map(|it| (service, it))),
+                Err(error) => tracing::warn!(%error, "the next release starts from an empty tree"),
+            }
+            self.delete(&dir)?;
+        }
+        Ok(())
+    }
+
+    fn make_spare(&self, service: &ServiceName, dir: &Path) -> Result<Option<PathBuf>, StoreError> {
+        let newest = self.newest_tree(service).filter(|it| it.manifest.file_count() >= FILES_MIN);
+        let Some(newest) = newest else { return Ok(None) };
+        let newest = DirHandle::open(&newest.dir).at("open", &newest.dir)?;
+        self.prune(&dir.join(TREE), |path, entry| {
+            let is_directory = entry.file_type()?.is_dir();
+            Ok(newest
+                .stat(path)
+                .is_ok_and(|twin| is_directory || twin.st_ino == entry.ino())
+                .then_some(()))
+        })?;
+        let spare = self.layout.trash().join(self.next_number().to_string());
+        disk::rename(&dir.join(TREE), &spare)?;
+        disk::ensure_private_dir(&spare).map(|()| Some(spare))
+    }
+
+    /// Starts the new `tree` with the spare one of its service, if there is one. Of its files, only those stay
+    /// that are intact, and for whose index in `entries` there is an `unchanged` entry. Returns which do.
+    pub(super) fn start_from_spare<'a>(
+        &self,
+        (service, tree): (&ServiceName, &Path),
+        entries: &[ManifestEntry],
+        unchanged: impl Fn(usize) -> Option<&'a ManifestEntry> + Sync,
+    ) -> Result<Vec<bool>, StoreError> {
+        let mut is_kept = vec![false; entries.len()];
+        let spare = self.state().spare_trees.remove(service);
+        let Some(spare) = spare else { return Ok(is_kept) };
+        let files = DirHandle::open(&spare).at("open", &spare)?;
+        let is_intact = |entry: &ManifestEntry| {
+            !is_restricted(entry) && self.is_intact(&files, entry, CheckScope::Unverified)
+        };
+        let kept = self.prune(&spare, |path, found| {
+            let Some((index, entry)) = find(entries, path, found)? else { return Ok(None) };
+            let is_directory = matches!(entry.kind, EntryKind::Dir { .. });
+            Ok((is_directory || unchanged(index).is_some_and(is_intact)).then_some(index))
+        });
+        let kept = kept.and_then(|kept| disk::rename(&spare, tree).map(|()| kept));
+        for index in kept.inspect_err(|_| _ = self.delete(&spare))? {
+            is_kept.get_mut(index).into_iter().for_each(|flag| *flag = true);
+        }
+        Ok(is_kept)
+    }
+
+    /// Removes what does not belong into the tree of an interrupted attempt. A power cut may have brought back
+    /// entries of a spare tree.
+    pub(super) fn remove_surplus(
+        &self,
+        tree: &Path,
+        entries: &[ManifestEntry],
+    ) -> Result<(), StoreError> {
+        self.prune_with(tree, 0, |path, found| Ok(find(entries, path, found)?.map(drop))).map(drop)
+    }
+
+    fn prune<T: Send>(
+        &self,
+        tree: &Path,
+        keep: impl Fn(&Path, &DirEntry) -> io::Result<Option<T>> + Sync,
+    ) -> Result<Vec<T>, StoreError> {
+        self.prune_with(tree, ORDINARY_DIRECTORY, keep)
+    }
+
+    /// Removes all but the files and directories that `keep` accepts, and returns its results for the files.
+    /// A directory must also be the daemon's, and have the bits of `directory_mode`.
+    fn prune_with<T: Send>(
+        &self,
+        tree: &Path,
+        directory_mode: u32,
+        keep: impl Fn(&Path, &DirEntry) -> io::Result<Option<T>> + Sync,
+    ) -> Result<Vec<T>, StoreError> {
+        let kept = parallel::walk_breadth_first(PathBuf::new(), |parent| {
+            let (location, mut subdirectories, mut kept) =
+                (tree.join(parent), Vec::new(), Vec::new());
+            let dir = DirHandle::open(&location).at("open", &location)?;
+            for entry in fs::read_dir(&location).at("list", &location)? {
+                let entry = entry.at("list", &location)?;
+                let (path, kind) =
+                    (parent.join(entry.file_name()), entry.file_type().at("list", &location)?);
+                let is_usable = kind.is_file()
+                    || (kind.is_dir()
+                        && entry.metadata().is_ok_and(|it| {
+                            it.uid() == geteuid().as_raw()
+                                && it.mode() & directory_mode == directory_mode
+                        }));
+                match keep(&path, &entry).at("list", &location)?.filter(|_| is_usable) {
+                    Some(_) if kind.is_dir() => subdirectories.push(path),
+                    Some(result) => kept.push(result),
+                    None if kind.is_dir() => self.delete(&entry.path())?,
+                    None => {
+                        // A directory of a release need not be writable.
+                        if dir.permissions().is_ok_and(|it| it.mode & 0o200 == 0) {
+                            disk::ensure_private_dir(&location)?;
+                        }
+                        let remove = || disk::remove_file(&entry.path()).map_err(io::Error::other);
+                        match kind.is_file() {
+                            true => self.hashes.unlink(&dir, entry.file_name().as_ref(), remove),
+                            false => remove(),
+                        }
+                        .at("clear", &location)?;
+                    }
+                }
+            }
+            Ok::<_, StoreError>((subdirectories, kept))
+        })?;
+        Ok(kept.into_iter().flatten().collect())
+    }
+}
+
+/// Returns the entry at `path`, with its index, if it is a directory just if the `found` one is.
+fn find<'a>(
+    entries: &'a [ManifestEntry],
+    path: &Path,
+    found: &DirEntry,
+) -> io::Result<Option<(usize, &'a ManifestEntry)>> {
+    let is_directory = found.file_type()?.is_dir();
+    let index = path
+        .to_str()
+        .and_then(|path| entries.binary_search_by(|it| it.path.as_str().cmp(path)).ok());
+    Ok(index.and_then(|index| Some((index, entries.get(index)?))).filter(|(_, entry)| match entry
+        .kind
+    {
+        EntryKind::Dir { .. } => is_directory,
+        EntryKind::File { .. } => !is_directory,
+        EntryKind::Symlink { .. } => false,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::super::tests::{fetch_manifest, listing, pack, temp, transfer, write};
+    use super::*;
+
+    #[test]
+    fn next_release_starts_from_a_retired_tree_and_gets_nothing_else_of_it() {
+        let (source, data) = (temp(), [temp(), temp()]);
+        let (source, stores) =
+            (source.path(), data.each_ref().map(|it| Store::open(it.path()).unwrap()));
+        let [seed, receiver] = &stores;
+        let release = |version: &str, sequence| {
+            write(source, "lib/changed", version.as_bytes(), 0o644);
+            let packed = pack(seed, source, version, sequence);
+            seed.forget_packed(packed.id);
+            transfer(seed, receiver, &packed.signed);
+            (packed.id, listing(source))
+        };
+        for name in ["lib/same", "lib/damaged", "gone/file", "becomes-directory", "becomes-file/a"]
+        {
+            write(source, name, name.as_bytes(), 0o644);
+        }
+        write(source, "secret", b"secret", 0o600);
+        let ((first, _), (second, second_files)) = (release("1", 1), release("2", 2));
+        let directories = stores.each_ref().map(|store| {
+            let tree = store.tree(first).unwrap();
+            write(&tree, "lib/foreign", b"foreign", 0o644);
+            let directory = fs::File::open(tree.join("lib")).unwrap();
+            store.retire(&BTreeSet::from([second])).unwrap();
+            store.recycle().unwrap();
+            let spare = store.state().spare_trees.values().next().cloned().unwrap();
+            assert!(spare.join("lib/same").exists() && !spare.join("lib/changed").exists());
+            directory
+        });
+        for path in ["gone", "becomes-file"] {
+            fs::remove_dir_all(source.join(path)).unwrap();
+        }
+        fs::remove_file(source.join("becomes-directory")).unwrap();
+        write(source, "becomes-directory/a", b"a", 0o644);
+        write(source, "becomes-file", b"a", 0o644);
+        fs::write(receiver.tree(second).unwrap().join("lib/damaged"), "lib/DAMAGED").unwrap();
+        let (third, third_files) = release("3", 3);
+        for (store, directory) in stores.iter().zip(directories) {
+            let tree = store.tree(third).unwrap();
+            assert_eq!(listing(&tree), third_files);
+            assert_eq!(
+                tree.join("lib").metadata().unwrap().ino(),
+                directory.metadata().unwrap().ino()
+            );
+        }
+        assert_eq!(listing(&seed.tree(second).unwrap()), second_files);
+
+        seed.retire(&BTreeSet::from([third])).and_then(|_| seed.recycle()).unwrap();
+        seed.retire(&BTreeSet::new()).and_then(|_| seed.recycle()).unwrap();
+        assert_eq!(fs::read_dir(seed.layout.trash()).unwrap().count(), 0, "no release, no spare");
+    }
+
+    #[test]
+    fn resumed_tree_loses_what_is_not_of_its_release() {
+        let (source, from, to) = (temp(), temp(), temp());
+        write(source.path(), "lib/file", b"file", 0o644);
+        let seed = Store::open(from.path()).unwrap();
+        let packed = pack(&seed, source.path(), "1", 1);
+        let receiver = Store::open(to.path()).unwrap();
+        fetch_manifest(&seed, &receiver, &packed.signed);
+        write(&receiver.layout.partial(packed.id).join(TREE), "lib/surplus", b"old", 0o644);
+        drop(receiver);
+        let receiver = Store::open(to.path()).unwrap();
+        transfer(&seed, &receiver, &packed.signed);
+        assert_eq!(listing(&receiver.tree(packed.id).unwrap()), listing(source.path()));
+    }
+}
