@@ -1,9 +1,9 @@
 //! `cargo run --release --bin idle` measures the resident memory of the daemons of an idle mesh,
-//! and their CPU time over a minute. It exits with 0 only if each daemon needs at most 22 MiB and
-//! 0.5 % of a core (0.8 % for the leader).
+//! and their CPU time over a minute. It exits with 0 only if each daemon needs at most 10 MiB of its own
+//! and 0.5 % of a core (0.8 % for the leader).
 //!
-//! Most of the memory is the binary itself, so the result depends on the Cargo profile. The package
-//! is built with `dist`.
+//! The pages of the binary do not count. They lie in the page cache, which all processes share, and from
+//! which the kernel takes them back.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -14,7 +14,7 @@ use baton_tests::mesh::{MeshOptions, TestMesh};
 use baton_tests::resource_usage::{ResourceUsage, cpu_time};
 use clap::Parser;
 
-const RESIDENT_KIB_MAX: u64 = 22 * 1024;
+const OWN_KIB_MAX: u64 = 10 * 1024;
 const CORE_SHARE_MAX: f64 = 0.005;
 const LEADER_CORE_SHARE_MAX: f64 = 0.008;
 
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
             usage.descriptors
         );
         let share_max = if index == leader { LEADER_CORE_SHARE_MAX } else { CORE_SHARE_MAX };
-        passed &= usage.resident_kib <= RESIDENT_KIB_MAX && share <= share_max;
+        passed &= usage.own_kib <= OWN_KIB_MAX && share <= share_max;
     }
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
