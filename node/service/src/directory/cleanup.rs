@@ -8,6 +8,7 @@ use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::dir_ops::DirOps as _;
@@ -193,15 +194,16 @@ impl LockedDirectory<'_> {
         archived_edits: &mut BTreeSet<(PathBuf, PathBuf)>,
     ) -> io::Result<Option<ViewRecord>> {
         let view_root = self.open(view)?;
-        let Some(mut record) = self.record(view).or_else(|| self.rebuild_record(view, tree?))
-        else {
+        let record = self.record(view).map(Arc::unwrap_or_clone);
+        // A view needs a record before its deletion, by which it is then recognized as incomplete.
+        let mut has_changed = record.is_none();
+        let Some(mut record) = record.or_else(|| self.rebuild_record(view, tree?)) else {
             tracing::warn!(
                 view = view.name(),
                 "an older baton has made this copy, and its release is gone: delete it by hand"
             );
             return Ok(None);
         };
-        let mut has_changed = false;
         walk(&view_root, Path::new(""), &mut |entry_path, path, metadata| {
             self.check_interrupted()?;
             if !self.is_deletable(&self.hashes, &record, &path, (entry_path, metadata))? {
@@ -285,10 +287,6 @@ impl LockedDirectory<'_> {
 
     /// Deletes a view. If it `may_be_recycled`, the links that the current view has too become the spare view.
     fn delete(&self, view: View, record: &ViewRecord, may_be_recycled: bool) -> io::Result<()> {
-        // Write the record first, so that a partly deleted view is recognized as incomplete.
-        if self.record(view).is_none() {
-            self.write_record(view, record)?;
-        }
         let is_recycled = may_be_recycled
             && record.release_entries.len() >= SPARE_ENTRIES_MIN
             && self.views.stat(SPARE).is_err();

@@ -9,7 +9,7 @@ use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use baton_base::id::ReleaseId;
 
@@ -40,7 +40,7 @@ struct DonorView {
     view: View,
     root: DirHandle,
     /// Loaded lazily, because the record of 100,000 files is 10 MB.
-    record: OnceLock<Option<ViewRecord>>,
+    record: OnceLock<Option<Arc<ViewRecord>>>,
 }
 
 struct ViewCopier<'a> {
@@ -49,7 +49,7 @@ struct ViewCopier<'a> {
     /// Files that the directory currently serves.
     served_dir: DirHandle,
     /// Record of the served files, if they are a view.
-    served_record: Option<ViewRecord>,
+    served_record: Option<Arc<ViewRecord>>,
     /// Earlier views, the best first.
     donors: Vec<DonorView>,
     excluded_paths: Vec<PathBuf>,
@@ -397,6 +397,10 @@ impl ViewCopier<'_> {
                 .get_or_init(|| donor.root.open_subdir(target_dir.path).ok())
                 .as_ref()?
                 .join(name);
+            // This spares most changed files the reading of the donor's record.
+            let known_digest =
+                self.locked.hashes.cache.get((&entry_path.symlink_metadata().ok()?).into());
+            known_digest.is_none_or(|it| Some(it) == content.digest()).then_some(())?;
             // A file edited by hand may happen to equal the release. It must not share its inode
             // with a view that can be written again.
             let record = donor.record.get_or_init(|| self.locked.record(donor.view));

@@ -8,25 +8,30 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use baton_base::id::ReleaseId;
-use baton_host::hash_cache::{HashCache, has_reliable_ctime};
+use baton_host::hash_cache::{FileState, HashCache, has_reliable_ctime};
 
 use super::cleanup::CleanupPhase;
 use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
+use super::record::ViewRecord;
 use super::{DirHandle, DirPermissions, GroupDirectory, LinkMode, NEW, SPARE, fs_step};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ViewDraft(Arc<DraftState>);
 
+/// Record of the view that was made last, with the state of its file.
+type CachedRecord = (FileState, Arc<ViewRecord>);
+
 #[derive(Debug, Default)]
 struct DraftState {
     release: Mutex<Option<ReleaseId>>,
     /// Hashes of the files in all views. The daemon uses those of its store, which may have the same files.
     hash_cache: OnceLock<Arc<HashCache>>,
+    last_record: Mutex<Option<CachedRecord>>,
     /// Number of threads that wait for the directory's lock.
     waiter_count: AtomicUsize,
 }
@@ -47,6 +52,10 @@ impl ViewDraft {
         let cache =
             self.0.hash_cache.get_or_init(|| HashCache::for_directory(&views.path()).into());
         if has_reliable_ctime(&views.path()) { Arc::clone(cache) } else { Arc::default() }
+    }
+
+    pub(super) fn last_record(&self) -> MutexGuard<'_, Option<CachedRecord>> {
+        self.0.last_record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn has_waiters(&self) -> bool {

@@ -8,8 +8,10 @@ use std::fs;
 use std::io;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
+use baton_host::hash_cache::FileState;
 
 use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
@@ -135,13 +137,26 @@ impl LockedDirectory<'_> {
     }
 
     /// Returns `None` for a view from an older baton, which wrote no records.
-    pub(super) fn record(&self, view: View) -> Option<ViewRecord> {
-        view.record(&self.views)
+    pub(super) fn record(&self, view: View) -> Option<Arc<ViewRecord>> {
+        let state = FileState::from(&self.views.stat(view.record_name()).ok()?);
+        let cached = self.directory.draft.last_record().clone();
+        let cached =
+            cached.filter(|(cached_state, it)| *cached_state == state && it.view == view.name());
+        cached.map(|(_, record)| record).or_else(|| view.record(&self.views).map(Arc::new))
+    }
+
+    /// Writes the record of a new view, and spares the next switch the time to read it.
+    pub(super) fn write_new_record(&self, view: View, record: ViewRecord) -> io::Result<()> {
+        self.write_record(view, &record)?;
+        let state = FileState::from(&self.views.stat(view.record_name())?);
+        *self.directory.draft.last_record() = Some((state, Arc::new(record)));
+        Ok(())
     }
 
     /// Replaces a view's record. It lists the release's files, so only the daemon may read it.
     pub(super) fn write_record(&self, view: View, record: &ViewRecord) -> io::Result<()> {
         let (temporary_path, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
+        self.directory.draft.last_record().take_if(|(_, it)| it.view == record.view);
         fs_step::fault_point()?;
         self.views.remove_all(NEW_RECORD)?;
         let mut file = FileAccess::Private.create_new_file(&temporary_path)?;

@@ -112,7 +112,7 @@ impl LockedDirectory<'_> {
         }
         new_view.set_permissions(permissions)?;
         // Without a record, the view would look like one from an older baton.
-        self.write_record(view, &record)?;
+        self.write_new_record(view, record)?;
         self.views.remove_all(view.link_name())?;
         fs_step::symlink(view.name(), &self.views.join(view.link_name()))?;
         new_view.sync()?;

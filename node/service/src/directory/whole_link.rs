@@ -170,7 +170,13 @@ impl LockedDirectory<'_> {
             ..view_permissions
         })?;
         record.map_or(Ok(()), |old_record| {
-            self.write_record(view, &ViewRecord { permissions: view_permissions, ..old_record })
+            self.write_record(
+                view,
+                &ViewRecord {
+                    permissions: view_permissions,
+                    ..std::sync::Arc::unwrap_or_clone(old_record)
+                },
+            )
         })
     }
 }
