@@ -53,7 +53,8 @@ impl Store {
         let newest = self.newest_tree(service).filter(|it| it.manifest.file_count() >= FILES_MIN);
         let Some(newest) = newest else { return Ok(None) };
         let newest = DirHandle::open(&newest.dir).at("open", &newest.dir)?;
-        self.prune(&dir.join(TREE), |path, entry| {
+        disk::ensure_private_dir(&dir.join(TREE))?;
+        self.prune(&dir.join(TREE), ORDINARY_DIRECTORY, |path, entry| {
             let is_directory = entry.file_type()?.is_dir();
             Ok(newest
                 .stat(path)
@@ -61,8 +62,7 @@ impl Store {
                 .then_some(()))
         })?;
         let spare = self.layout.trash().join(self.next_number().to_string());
-        disk::rename(&dir.join(TREE), &spare)?;
-        disk::ensure_private_dir(&spare).map(|()| Some(spare))
+        disk::rename(&dir.join(TREE), &spare).map(|()| Some(spare))
     }
 
     /// Starts the new `tree` with the spare one of its service, if there is one. Of its files, only those stay
@@ -80,7 +80,7 @@ impl Store {
         let is_intact = |entry: &ManifestEntry| {
             !is_restricted(entry) && self.is_intact(&files, entry, CheckScope::Unverified)
         };
-        let kept = self.prune(&spare, |path, found| {
+        let kept = self.prune(&spare, ORDINARY_DIRECTORY, |path, found| {
             let Some((index, entry)) = find(entries, path, found)? else { return Ok(None) };
             let is_directory = matches!(entry.kind, EntryKind::Dir { .. });
             Ok((is_directory || unchanged(index).is_some_and(is_intact)).then_some(index))
@@ -99,20 +99,21 @@ impl Store {
         tree: &Path,
         entries: &[ManifestEntry],
     ) -> Result<(), StoreError> {
-        self.prune_with(tree, 0, |path, found| Ok(find(entries, path, found)?.map(drop))).map(drop)
-    }
-
-    fn prune<T: Send>(
-        &self,
-        tree: &Path,
-        keep: impl Fn(&Path, &DirEntry) -> io::Result<Option<T>> + Sync,
-    ) -> Result<Vec<T>, StoreError> {
-        self.prune_with(tree, ORDINARY_DIRECTORY, keep)
+        disk::ensure_private_dir(tree)?;
+        let keep = |path: &Path, found: &DirEntry| {
+            let is_wanted = find(entries, path, found)?.is_some();
+            // An interrupted seal may have given it a mode that keeps the daemon out.
+            if is_wanted && found.file_type()?.is_dir() {
+                disk::ensure_private_dir(&found.path()).map_err(io::Error::other)?;
+            }
+            Ok(is_wanted.then_some(()))
+        };
+        self.prune(tree, 0, keep).map(drop)
     }
 
     /// Removes all but the files and directories that `keep` accepts, and returns its results for the files.
     /// A directory must also be the daemon's, and have the bits of `directory_mode`.
-    fn prune_with<T: Send>(
+    fn prune<T: Send>(
         &self,
         tree: &Path,
         directory_mode: u32,
@@ -137,10 +138,6 @@ impl Store {
                     Some(result) => kept.push(result),
                     None if kind.is_dir() => self.delete(&entry.path())?,
                     None => {
-                        // A directory of a release need not be writable.
-                        if dir.permissions().is_ok_and(|it| it.mode & 0o200 == 0) {
-                            disk::ensure_private_dir(&location)?;
-                        }
                         let remove = || disk::remove_file(&entry.path()).map_err(io::Error::other);
                         match kind.is_file() {
                             true => self.hashes.unlink(&dir, entry.file_name().as_ref(), remove),
