@@ -285,7 +285,7 @@ fn scrub_repairs_the_file_that_programs_read_on_another_server() {
 #[test]
 fn only_the_owner_reads_the_files_whatever_their_modes_are() {
     if !rustix::process::geteuid().is_root() {
-        return; // nobody else can give files away
+        return baton_tests::skip::skip("only root can give files away");
     }
     let mesh = start(1, "owner = '1234'");
     let script = "chmod a+x .; mkdir files; printf a >files/open; printf b >files/closed; chmod 600 files/closed

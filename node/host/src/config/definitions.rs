@@ -241,6 +241,20 @@ mod tests {
         load().groups
     }
 
+    /// A plan refuses a server whose keys lack the group's check or owner.
+    #[test]
+    fn keys_name_the_owner_and_the_check_without_its_text() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.toml");
+        let table = "[groups.web]\ndirectory = '/srv/model'\ncheck = 'ok secret'\nowner = '1000'";
+        std::fs::write(&path, format!("name = 'web1'\ndata_dir = {:?}\n{table}", dir.path()))
+            .unwrap();
+        let config = Config::load(Some(&path), |_| None, |_| None).unwrap();
+        let keys = config.sources.display_keys(&"web".parse().unwrap());
+        assert_eq!(keys["owner"], "1000");
+        assert!(!keys["check"].contains("secret"));
+    }
+
     #[test]
     fn a_definition_fills_in_what_the_file_leaves_open() {
         assert!(groups("", false).is_empty());

@@ -47,9 +47,11 @@ impl Store {
         scope: CheckScope,
     ) -> bool {
         let EntryKind::File { mode, size, chunks } = &entry.kind else { return false };
+        // `set_owner` takes the right to write only from a file that gets another owner.
+        let optional_bits = if is_restricted(entry) { OWNER_WRITE } else { 0 };
         // The types of these numbers differ between systems.
         let has_mode = |mode: u32| {
-            [mode, mode & !OWNER_WRITE].map(u64::from).contains(&u64::from(stat.st_mode & 0o7777))
+            [mode, mode & !optional_bits].map(u64::from).contains(&u64::from(stat.st_mode & 0o7777))
         };
         let mode = mode & RELEASE_MODE_BITS;
         let has_acl = || {
@@ -129,7 +131,6 @@ fn verify_range(
     chunks: &[ChunkRef],
     mut on_chunk: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    // `Vec::resize` would write its zeros one by one, at this crate's level of optimization.
     let mut buffer = vec![0; chunks.iter().map(|chunk| chunk.len as usize).max().unwrap_or(0)];
     for (offset, chunk) in dedup::offsets(chunks) {
         let (bytes, _) = buffer.split_at_mut(chunk.len as usize);

@@ -142,7 +142,9 @@ fn scrub_queries(
                 "this server has no key that may manage {name}. Without -g, it scrubs its own files"
             )));
         }
-        for member in group.present_members().filter(|member| pass.is_some() || *member == own_id) {
+        for member in
+            group.members.keys().copied().filter(|member| pass.is_some() || *member == own_id)
+        {
             let query =
                 queries.entry((cluster.node_name(member), member)).or_insert_with(new_query);
             query.scrubbed_groups.insert(name.clone(), pass.clone());
