@@ -23,6 +23,7 @@ use crate::{http, server, server_list};
 use baton_host::config::{Config, MonitoringConfig};
 use baton_host::keys::{self, KeyError, KeyFile};
 use baton_service::shim::client::ShimCommand;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between attempts to create the API socket on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,8 +92,10 @@ async fn run_node(config: Config, load_config: ConfigLoader) -> Result<(), Daemo
         }
         handle.stop_services_at_shutdown().await;
     };
+    // In a task of its own, each message wakes only the node's loop, and not all that waits beside it.
+    let node = AbortOnDropHandle::new(tokio::spawn(node));
     tokio::select! {
-        result = node => result.map_err(DaemonError::from),
+        result = node => Ok(result.map_err(std::io::Error::from)??),
         result = api => result.map_err(DaemonError::from),
         () = shutdown_signal => Ok(()),
     }

@@ -40,6 +40,7 @@ pub use requests::{QueryHandler, QueryReply};
 pub(crate) use scrub::ScrubHandle;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -362,11 +363,18 @@ impl Driver {
         if is_founding {
             self.record_founding(&mut inputs.write_results).await?;
         }
+        let (mut timeout_at, mut node_timeout) = (None, pin!(tokio::time::sleep(Duration::ZERO)));
         while !self.must_restart {
             self.finish_boot();
             self.speed_up_haproxy_polls();
             self.publish_applied_index();
-            let node_timeout = self.sleep_until_timeout();
+            // Setting a timer again would wake the thread that waits for the timers.
+            if std::mem::replace(&mut timeout_at, self.node.poll_timeout()) != timeout_at
+                || node_timeout.is_elapsed()
+            {
+                let delay = timeout_at.map(|at| at.since(clock::now())).unwrap_or_default();
+                node_timeout.as_mut().reset(tokio::time::Instant::now() + delay);
+            }
             tokio::select! {
                 biased;
                 result = inputs.write_results.recv() => match result {
@@ -412,7 +420,7 @@ impl Driver {
                 Some(first) = inputs.store_results.recv() => {
                     batch_with_queued(first, &mut inputs.store_results).for_each(|it| self.handle_store_result(it));
                 }
-                () = node_timeout => self.feed(Input::Timeout),
+                () = &mut node_timeout, if timeout_at.is_some() => self.feed(Input::Timeout),
             }
         }
         Err(NodeError::RestartAfterRestore)
@@ -506,18 +514,6 @@ impl Driver {
             }
         }
         self.feed(Input::Store(StoreEvent::Loaded { staged: releases }));
-    }
-
-    /// Sleeps until the next timeout of the node.
-    fn sleep_until_timeout(&self) -> impl Future<Output = ()> + use<> {
-        let at = self.node.poll_timeout();
-        let now = clock::now();
-        async move {
-            match at {
-                Some(at) => tokio::time::sleep(at.since(now)).await,
-                None => std::future::pending().await,
-            }
-        }
     }
 
     fn feed(&mut self, input: Input) {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use baton_base::id::Sequence;
 use baton_base::id::{MeshId, NodeId};
 use baton_base::level::Level;
+use baton_host::priority::run_at_low_priority;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::node::{Input, Node};
@@ -99,11 +100,13 @@ impl SeedTasks {
         tokio::task::spawn_blocking(move || {
             context.wait_for_free_space(required_free_bytes);
             let on_progress = |progress| packing.update(&seed.source, progress);
-            let result = match seed.upload.is_none() && seed.source.is_dir() {
-                true => context
-                    .pack(&seed, &on_progress, &|event| drop(events.send(SeedEvent::Store(event)))),
-                false => context.import(&seed),
-            };
+            let result =
+                run_at_low_priority(|| match seed.upload.is_none() && seed.source.is_dir() {
+                    true => context.pack(&seed, &on_progress, &|event| {
+                        drop(events.send(SeedEvent::Store(event)))
+                    }),
+                    false => context.import(&seed),
+                });
             if let Ok(seeded) = &result {
                 context.engines.load(&context.store, seeded.header.id());
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use baton_base::id::ReleaseId;
+use baton_host::priority::spawn_low_priority;
 use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_release::manifest::Manifest;
 use baton_release::portion::{PortionCommand, PortionEvent};
@@ -40,7 +41,7 @@ enum StoreJob {
     Patched(DecodedFrame),
 }
 
-/// Starts the thread that does all writing, in order. Returns the channels for its commands and its
+/// Starts the thread that does all writing, in order and at low priority. Returns the channels for its commands and its
 /// results.
 pub(super) fn start(
     store: Arc<Store>,
@@ -55,7 +56,7 @@ pub(super) fn start(
     let check_tx = start_checker(Arc::clone(&store), result_tx.clone())?;
     let (patch_applier, mut patched) = PatchApplier::start(Arc::clone(&store))?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-    std::thread::Builder::new().name("store".to_owned()).spawn(move || {
+    spawn_low_priority("store", move || {
         while let Some(job) = runtime.block_on(next_job(&mut command_rx, &mut chunks, &mut patched))
         {
             let write = |frame: DecodedFrame| frame.write(&store, &payloads);

@@ -16,7 +16,7 @@ use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
 
 use crate::median;
-use crate::servers::{self, get};
+use crate::servers;
 use crate::steps::{STATISTICS, STATISTICS_PORT, drained_servers};
 
 /// Sample project, created by its framework's generator.
@@ -95,16 +95,17 @@ pub fn compare(options: &DailyOptions, runs: u32, alone: bool) {
     {
         let lab = servers::start(&["web1", "web2", "lb1", LAPTOP]);
         project.prepare(&lab);
-        let baton_time =
-            project.print("baton", (1..=runs).map(|edition| project.deploy(&lab, edition)));
+        let line = (!alone).then(|| project.prepare_rsync(&lab));
+        // The tools take turns, because the machine's speed drifts. The first turn installs and fills the caches.
+        let turns = (1..=runs + 1).map(|edition| {
+            let baton_times = project.deploy(&lab, edition);
+            (baton_times, line.as_ref().map(|line| run_timed(&lab[LAPTOP], line, || false)))
+        });
+        let turns = Vec::from_iter(turns).split_off(1);
+        let baton_time = project.print("baton", turns.iter().map(|(times, _)| *times));
         if !alone {
-            let line = project.prepare_rsync(&lab);
-            let copy = |edition| {
-                project.edit(&lab[LAPTOP], edition);
-                run_timed(&lab[LAPTOP], &line, || false)
-            };
-            copy(0);
-            let other = project.print("rsync and ssh", (1..=runs).map(copy));
+            let other =
+                project.print("rsync and ssh", turns.iter().filter_map(|(_, times)| *times));
             println!("| {} | ratio | | | | | | {:.2} | |", project.name, baton_time / other);
         }
     }
@@ -150,7 +151,7 @@ impl Project {
         wait("both servers get users", || (!drains()).then_some(()));
         self.edit(&lab[LAPTOP], edition);
         let moments = run_timed(&lab[LAPTOP], "baton deploy", drains);
-        let page = get((lab["web2"].address, 8000).into(), "/").unwrap();
+        let page = lab["lb1"].output("curl -sS --max-time 20 web2:8000");
         assert!(page.contains(&format!("edition-{edition}")) && moments[4] < moments[5], "{page}");
         moments
     }

@@ -1,9 +1,9 @@
 //! Times the update of files, until `web2` has them in its `directory`, and until the command ends.
 
-use baton_tests::lab::Lab;
+use baton_tests::lab::{Lab, LabServer};
 
 use crate::median;
-use crate::servers::{self, time_seconds};
+use crate::servers::{self, Interface, time_seconds};
 
 const FILE_BYTES: u32 = 4096;
 const CHANGED: u32 = 100;
@@ -22,12 +22,20 @@ enum Artifact {
     Tree,
     /// A file of 512 MiB, which gets twenty edits, for the seed and one other server.
     Model,
+    /// A file of 1 KiB, for twenty servers with an activation command that returns at once.
+    Note,
 }
 
 #[derive(clap::Args)]
 pub struct FilesOptions {
     #[arg(value_enum, default_value_t = Artifact::Site)]
     artifact: Artifact,
+    /// Where the command runs.
+    #[arg(long, value_enum, default_value_t = Interface::Local)]
+    from: Interface,
+    /// File system of the files, the store and the directory. XFS has reflinks.
+    #[arg(long, default_value = "ext4", value_parser = ["ext4", "xfs"])]
+    disk: String,
     /// Number of files of a site.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=990_000))]
     files: u32,
@@ -45,26 +53,33 @@ impl FilesOptions {
         if self.artifact == Artifact::Site { 6 } else { 2 }
     }
 
-    fn servers(&self) -> &'static [&'static str] {
-        if self.artifact == Artifact::Site { &["web2"] } else { &["web1", "web2"] }
+    fn names(&self) -> Vec<String> {
+        let count = if self.artifact == Artifact::Note { 20 } else { 2 };
+        (1..=count).map(|number| format!("web{number}")).collect()
     }
 
-    fn build(&self, lab: &Lab, number: u32) {
+    /// Returns the servers that get the files.
+    fn servers(&self) -> Vec<String> {
+        self.names().split_off((self.artifact == Artifact::Site).into())
+    }
+
+    fn build(&self, source: &LabServer, number: u32) {
         let command = match (self.artifact, number) {
             (Artifact::Site, _) => {
-                servers::build(lab, number, (self.files, FILE_BYTES), CHANGED);
-                "printf 'service = \"shop\"\\n[files]\\n' >build/baton.toml"
+                servers::build(source, number, (self.files, FILE_BYTES), CHANGED);
+                "printf 'service = \"web\"\\n[files]\\n' >build/baton.toml"
             }
+            (Artifact::Note, _) => "head -c 1K /dev/urandom >build/note",
             (Artifact::Tree, 0) => {
-                "rsync -rt --no-links --chmod=a+rX,a-s /usr/ build >/dev/null && find build -type f | wc -l"
+                "rsync -rt --no-links --chmod=a+rX,a-s /usr/ build/ >/dev/null && find build/ -type f | wc -l"
             }
             (Artifact::Tree, _) => "true",
-            (Artifact::Model, 0) => "mkdir build && head -c 512M /dev/urandom >build/model",
+            (Artifact::Model, 0) => "head -c 512M /dev/urandom >build/model",
             (Artifact::Model, _) => EDIT_MODEL,
         };
         // Neither tool is to wait for the writes of the build, or for the clean-up of its last run.
         let script = format!("{command} && echo v{number} >build/VERSION && sync && sleep 4");
-        eprint!("{}", lab["web1"].output(&script));
+        eprint!("{}", source.output(&script));
     }
 }
 
@@ -90,20 +105,21 @@ pub fn compare(options: &FilesOptions, runs: u32, alone: bool) {
         " --- |".repeat(6)
     );
     for tool in [Tool::Baton].into_iter().chain((!alone).then_some(Tool::Rsync)) {
-        let lab = servers::start(&["web1", "web2"]);
-        tool.prepare(&lab, options);
+        let mut lab = servers::start(&Vec::from_iter(options.names().iter().map(String::as_str)));
+        let baton = tool.prepare(&mut lab, options);
         for _ in 0..options.busy {
             lab["web2"].output("systemd-run sh -c 'while :; do :; done'");
         }
         let earlier = options.earlier.unwrap_or(options.kept());
         let all = Vec::from_iter((0..=earlier + runs).map(|number| {
-            options.build(&lab, number);
-            tool.deploy(&lab, options, number)
+            options.build(&lab[options.from.source()], number);
+            tool.deploy(&lab, options, &baton, number)
         }));
         let counted = &all[all.len() - runs as usize..];
         let memory = lab
             .servers()
             .iter()
+            .take(2)
             .filter(|_| tool == Tool::Baton)
             .map(|it| format!("{:.0}", servers::peak_mib(it)));
         println!(
@@ -119,38 +135,52 @@ pub fn compare(options: &FilesOptions, runs: u32, alone: bool) {
 }
 
 impl Tool {
-    fn prepare(self, lab: &Lab, options: &FilesOptions) {
-        let members = Vec::from_iter(options.servers().iter().map(|name| &lab[*name]));
-        match self {
-            Self::Baton => servers::form_mesh(lab, &members, "directory = '/srv/site'", ""),
-            Self::Rsync => lab.allow_ssh("web1"),
+    /// Returns the beginning of baton's command line.
+    fn prepare(self, lab: &mut Lab, options: &FilesOptions) -> String {
+        lab.servers().iter().for_each(|server| server.put_var_on_disk(&options.disk));
+        if self == Self::Baton {
+            let members = Vec::from_iter(options.servers().iter().map(|name| &lab[name.as_str()]));
+            let activation =
+                if options.artifact == Artifact::Note { "activate = 'true'" } else { "" };
+            servers::form_mesh(
+                lab,
+                &members,
+                &format!("directory = '/var/site'\n{activation}"),
+                "",
+            );
         }
+        options.from.add_source(lab);
+        lab[options.from.source()].output("mkdir /var/build && ln -s /var/build build");
+        if self == Self::Baton { options.from.command(lab, "web") } else { String::new() }
     }
 
-    fn deploy(self, lab: &Lab, options: &FilesOptions, number: u32) -> Measurement {
+    fn deploy(self, lab: &Lab, options: &FilesOptions, baton: &str, number: u32) -> Measurement {
         let (version, oldest) =
             (format!("v{number}"), i64::from(number) - i64::from(options.kept()));
         let finish =
-            format!("sync -f /srv && ln -sfn {version} /srv/site && rm -rf /srv/v{oldest}");
-        let copy = |server: &&str| {
-            let (target, shell) =
-                if *server == "web1" { ("", "sh -c") } else { ("web2:", "ssh web2") };
+            format!("sync -f /var && ln -sfn {version} /var/site && rm -rf /var/v{oldest}");
+        let copy = |server: &String| {
+            let (target, shell) = match server == options.from.source() {
+                true => (String::new(), "sh -c".to_owned()),
+                false => (format!("{server}:"), format!("ssh {server}")),
+            };
             format!(
-                "rsync -a --link-dest=/srv/site/ build/ {target}/srv/{version}/ && {shell} '{finish}' & "
+                "rsync -a --link-dest=/var/site/ build/ {target}/var/{version}/ && {shell} '{finish}' & "
             )
         };
         let command = match self {
-            Self::Baton => format!("baton deploy ./build -g web --version {version}"),
+            Self::Baton => format!("{baton} deploy /var/build -g web --version {version}"),
             Self::Rsync => String::from_iter(options.servers().iter().map(copy)) + "wait",
         };
         let shows = format!(
-            "timeout {DEPLOY_TIMEOUT_SECS} bash -c 'until read -r shown </srv/site/VERSION && [ $shown = {version} ]; do sleep 0.05; done' 2>/dev/null"
+            "timeout {DEPLOY_TIMEOUT_SECS} bash -c 'until read -r shown </var/site/VERSION && [ $shown = {version} ]; do sleep 0.05; done' 2>/dev/null"
         );
         std::thread::scope(|scope| {
             let shown = scope.spawn(|| time_seconds(|| drop(lab["web2"].output(&shows))));
             let mut output = String::new();
-            let done =
-                time_seconds(|| output = lab["web1"].output(&format!("{{ {command}; }} 2>&1")));
+            let done = time_seconds(|| {
+                output = lab[options.from.source()].output(&format!("{{ {command}; }} 2>&1"))
+            });
             let shown = shown.join().unwrap();
             eprintln!(
                 "{version} with {self:?}: in service after {shown:.2} s, done after {done:.2} s"

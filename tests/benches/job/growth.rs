@@ -87,7 +87,7 @@ fn measure(work: &Workload) -> Measurement {
     }
     let mut took = 0.0;
     for number in 0..work.deployments {
-        servers::build(&lab, number, work.files, 1);
+        servers::build(&lab["web1"], number, work.files, 1);
         for group in &groups {
             let command =
                 format!("baton deploy ./build -g {group} --service {group} --version v{number}");

@@ -28,7 +28,7 @@ pub fn measure(runs: u32) {
     seed.output("baton deploy ./build -g web --version first");
     let service = (receiver.address, PORT).into();
     let pairs = Vec::from_iter((1..=runs).map(|number| {
-        servers::build(&lab, number, FILES, FILES.0);
+        servers::build(&lab["web1"], number, FILES, FILES.0);
         let idle = p99_during(service, || std::thread::sleep(IDLE_DURATION));
         let has_it = format!("grep -qx v{number} /var/lib/baton/releases/shop/*/tree/VERSION");
         let busy = p99_during(service, || {

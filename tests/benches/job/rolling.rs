@@ -60,14 +60,14 @@ pub fn compare(options: &RollingOptions, runs: u32, alone: bool) {
     for tool in [Tool::Baton].into_iter().chain((!alone).then_some(Tool::Ansible)) {
         let names = Vec::from_iter((1..=SERVERS).map(|it| format!("web{it}")));
         let lab = servers::start(&Vec::from_iter(names.iter().map(String::as_str).chain(["lb1"])));
-        servers::build(&lab, 0, FILES, CHANGED);
+        servers::build(&lab["web1"], 0, FILES, CHANGED);
         tool.prepare(&lab, options);
         let frontend = (lab["lb1"].address, 80).into();
         wait("the balancer serves", || get(frontend, "/").ok());
         let load =
             LoadGenerator::start(REQUESTS_PER_SECOND, move |_| Ok(LoadRequest::get(frontend, "/")));
         let timelines = Vec::from_iter((1..=runs).map(|number| {
-            servers::build(&lab, number, FILES, CHANGED);
+            servers::build(&lab["web1"], number, FILES, CHANGED);
             let version = format!("v{number}");
             let deploy = || drop(lab["web1"].output(&tool.command(&version, options)));
             DeployTimeline::record(&lab, &version, deploy)

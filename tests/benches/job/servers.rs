@@ -4,7 +4,8 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use baton_tests::binaries::testd_binary;
+use baton_tests::binaries::{baton, testd_binary};
+use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, LabImage, LabServer};
 use baton_tests::mesh::wait;
 use serde_json::Value;
@@ -39,7 +40,6 @@ pub fn start(names: &[&str]) -> Lab {
     lab.servers()
         .iter()
         .for_each(|server| server.copy_file(testd_binary(), "/usr/local/bin/testd"));
-    lab["web1"].put_file("/root/write-files", WRITE_FILES);
     lab
 }
 
@@ -62,10 +62,12 @@ pub fn form_mesh(lab: &Lab, members: &[&LabServer], settings: &str, policy: &str
 
 /// Prepares a version in `/root/build`. Version 0 writes `count` files of `bytes` each. Later
 /// versions rewrite `changed` of them.
-pub fn build(lab: &Lab, version: u32, (count, bytes): (u32, u32), changed: u32) {
+pub fn build(source: &LabServer, version: u32, (count, bytes): (u32, u32), changed: u32) {
     let step = if version == 0 { 1 } else { count / changed };
-    lab["web1"].output(&format!("python3 write-files {count} {bytes} {step}"));
-    lab["web1"].put_file("/root/build/VERSION", format!("v{version}\n"));
+    source.put_file("/root/write-files", WRITE_FILES);
+    source.output(&format!(
+        "python3 write-files {count} {bytes} {step} && echo v{version} >build/VERSION"
+    ));
 }
 
 /// Returns the peak resident memory of a server's daemon.
@@ -91,4 +93,48 @@ pub fn time_seconds(work: impl FnOnce()) -> f64 {
     let begun = Instant::now();
     work();
     begun.elapsed().as_secs_f64()
+}
+
+/// Where the command runs, and how it reaches the mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Interface {
+    /// On `web1`.
+    Local,
+    /// On a laptop, through ssh.
+    Ssh,
+    /// On a CI runner, with `--remote` and a key.
+    Remote,
+}
+
+impl Interface {
+    pub fn source(self) -> &'static str {
+        if self == Self::Local { "web1" } else { LAPTOP }
+    }
+
+    /// Adds the machine on which the command runs, and lets it log in to the servers.
+    pub fn add_source(self, lab: &mut Lab) {
+        if self != Self::Local {
+            lab.add([LAPTOP]).unwrap();
+            lab[LAPTOP].copy_file(baton(), "/usr/bin/baton");
+        }
+        lab.allow_ssh(self.source());
+    }
+
+    /// Returns the beginning of a command line that may deploy `service` to the group `web`.
+    pub fn command(self, lab: &Lab, service: &str) -> String {
+        match self {
+            Self::Local => "baton".to_owned(),
+            Self::Ssh => "baton --ssh root@web1".to_owned(),
+            Self::Remote => {
+                lab["web1"].output(
+                    "baton config set remote_listen 0.0.0.0:7402 && systemctl restart baton",
+                );
+                let key = lab["web1"].output(&format!(
+                    "baton key new ci-{service} --service {service} --deploy web"
+                ));
+                lab[LAPTOP].put_file("/root/key", key);
+                "BATON_KEY=$(cat key) baton --remote web1:7402".to_owned()
+            }
+        }
+    }
 }

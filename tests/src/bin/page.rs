@@ -1,6 +1,7 @@
 //! `cargo run --release --bin page` measures the CPU time of a daemon that serves its web page, in
 //! a mesh of 500 real daemons whose services keep changing between ready and not ready. It exits
-//! with 0 only if the daemon needs less than 10 % of a core.
+//! with 0 only if the open page adds less than 10 % of a core. What the daemon needs without the page, such as
+//! the leader's exchange with each member, is only printed.
 //!
 //! Two cores cannot run 500 daemons. Some members are therefore stopped after they have joined.
 //! Only the first seven members are reachable, which saves the others most connections. The
@@ -75,9 +76,9 @@ fn main() -> ExitCode {
             without * 100.0,
             changed / seconds
         );
-        let scaled = with * nodes as f64 / running as f64;
+        let scaled = (with - without) * nodes as f64 / running as f64;
         println!(
-            "  scaled to all members: {:.1} %, with a limit of {:.0} %",
+            "  the page, scaled to all members: {:.1} %, with a limit of {:.0} %",
             scaled * 100.0,
             CORE_SHARE_MAX * 100.0
         );

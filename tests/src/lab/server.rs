@@ -108,6 +108,21 @@ impl LabServer {
         Ok(())
     }
 
+    /// Moves `/var` from memory to a new file system of this `kind`, in an image on this machine's disk.
+    #[track_caller]
+    pub fn put_var_on_disk(&self, kind: &str) {
+        let script = r#"image=$(mktemp -p /var/tmp); truncate -s 40G "$image"
+            device=$(losetup --find --show --direct-io=on "$image"); rm "$image"
+            trap 'losetup --detach "$device"' EXIT
+            mkfs -t "$2" -q "$device"; mount "$device" "$1/mnt"; cp -aT "$1/var" "$1/mnt"
+            umount "$1/mnt"; mount "$device" "$1/var""#;
+        self.power_off();
+        run(Command::new("sh").args(["-ec", script, "sh"]).arg(self.disk()).arg(kind))
+            .assert_code(0);
+        self.power_on();
+        assert_eq!(self.output("findmnt -no FSTYPE /var").trim(), kind);
+    }
+
     /// Gives a server that is off a new disk.
     pub(super) fn wipe(&self, debian: &Path) -> Result<(), String> {
         run(Command::new("umount").arg("--lazy").arg(self.disk())).assert_code(0);

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use baton_base::id::ReleaseId;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry, matches_pieces};
@@ -42,9 +43,13 @@ impl Store {
     }
 
     /// Like [`Self::check`], but skips files that are unchanged since they were last hashed, and
-    /// bytecode that Python does not use.
+    /// bytecode that Python does not use. A large release that was staged a moment ago needs no check.
     pub fn check_changed(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
+        let just_staged = self.state().just_staged.take_if(|(id, _)| *id == release);
+        if just_staged.is_some_and(|(_, until)| Instant::now() < until) {
+            return Ok(Vec::new());
+        }
         let tree = self.staged_tree(release).ok();
         let Some(tree) = tree.filter(|_| has_intact_manifest(&dir, release)) else {
             return self.check(release);

@@ -37,7 +37,7 @@ pub fn copy_release(
     let manifest = Arc::new(read_manifest(dir, release)?);
     let [from, to] =
         [dir.join(TREE), to.to_owned()].map(|root| Tree::new(release, root, Arc::clone(&manifest)));
-    make_dirs(&to.dir, manifest.entries())?;
+    make_dirs(&to.dir, manifest.entries(), &[])?;
     let files = FileCache::default();
     parallel::map_indices(from.chunk_count() as usize, |index| {
         if stop.load(Ordering::Relaxed) {
@@ -59,7 +59,7 @@ pub fn copy_release(
 /// The release is damaged, or a disk fails.
 pub fn link_release(release: ReleaseId, tree: &Path, to: &Path) -> Result<(), StoreError> {
     let manifest = read_manifest(tree.parent().ok_or(StoreError::Unknown(release))?, release)?;
-    make_dirs(to, manifest.entries())?;
+    make_dirs(to, manifest.entries(), &[])?;
     parallel::map_items(manifest.entries(), |entry| {
         let [from, to] = [tree, to].map(|root| path_in_tree(root, &entry.path));
         match &entry.kind {

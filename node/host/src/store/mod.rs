@@ -75,6 +75,7 @@ pub use partial::{BeginOutcome, PreparedRelease};
 pub use portion_sender::PortionSink;
 pub use release_file::{ReleaseFile, release_file_head, write_release};
 pub use scrub::ScrubResult;
+pub use seal::SYNCFS_ENTRIES_MIN;
 pub use verify::{digest, read_digest};
 
 use crate::hash_cache::HashCache;
@@ -125,6 +126,8 @@ struct State {
     retired_dirs: Vec<(ServiceName, PathBuf)>,
     /// Trees in the trash from which the next release of a service can start.
     spare_trees: BTreeMap<ServiceName, PathBuf>,
+    /// Release that was staged last, and the time until which it needs no check before a start.
+    just_staged: Option<(ReleaseId, std::time::Instant)>,
     /// Counter for unique names of temporary files and directories.
     counter: u64,
 }

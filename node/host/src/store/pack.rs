@@ -192,7 +192,7 @@ impl Store {
         })?;
         let unchanged = |index: usize| unchanged.get(index).copied().flatten();
         let is_kept = self.start_from_spare((&service, &tree), &listing.entries, unchanged)?;
-        make_dirs(&tree, &listing.entries)?;
+        make_dirs(&tree, &listing.entries, &is_kept)?;
         let tree_dir = DirHandle::open(&tree).at("open", &tree)?;
         let mut entries = parallel::map_indices(listing.entries.len(), |index| {
             if let Some((previous_release, entry)) = predecessor.as_ref().zip(unchanged(index))
@@ -246,6 +246,9 @@ impl Store {
                 origins.get_mut(index).into_iter().for_each(|it| *it = origin);
                 entries.get_mut(index).map(|it| it.replace(entry));
             }
+        }
+        for (origin, _) in origins.iter_mut().zip(is_kept).filter(|(_, is_kept)| *is_kept) {
+            *origin = FileOrigin::Kept;
         }
         failpoint::reach(Failpoint::AllRead);
         let entries = entries.into_iter().flatten().collect();

@@ -66,8 +66,8 @@ pub(super) struct PartialRelease {
 pub(super) struct PartialTree {
     pub tree: Tree,
     pub present: Mutex<Bitmap>,
-    /// For each entry, whether it is a hard link to a file of an earlier release.
-    pub is_linked: Vec<bool>,
+    /// For each entry that an earlier release has too, how it has come into the tree.
+    pub shared_origins: Vec<Option<super::seal::FileOrigin>>,
     pub resumed_bytes: u64,
     pub reused_bytes: u64,
 }

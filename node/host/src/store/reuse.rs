@@ -19,8 +19,9 @@ use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use super::layout::{MANIFEST, TREE};
 use super::partial::PartialTree;
 use super::portion_sender::LARGE_FILE_BYTES;
+use super::seal::FileOrigin;
 use super::tree::Tree;
-use super::verify::valid_offsets;
+use super::verify::{digest, valid_offsets};
 use super::{Store, disk, read_manifest};
 use crate::dir_handle::DirHandle;
 use baton_files::error::StoreError;
@@ -39,16 +40,16 @@ struct ExistingContent {
     /// Whether these chunks come from an interrupted attempt or from portions. Otherwise they are
     /// shared with the previous release.
     is_resumed: bool,
-    /// Whether the file is a hard link to the previous release's file.
-    is_linked: bool,
+    /// How the entry has come into the tree, if an earlier release has it too.
+    shared_origin: Option<FileOrigin>,
     /// Disk space that the file still needs.
     needed_bytes: u64,
 }
 
 impl ExistingContent {
-    fn linked(entry: &ManifestEntry) -> Self {
+    fn shared(entry: &ManifestEntry, origin: FileOrigin) -> Self {
         let valid_offsets = dedup::offsets(entry.kind.chunks()).map(|(offset, _)| offset).collect();
-        Self { valid_offsets, is_linked: true, ..Self::default() }
+        Self { valid_offsets, shared_origin: Some(origin), ..Self::default() }
     }
 }
 
@@ -74,13 +75,13 @@ impl Store {
             true => self.remove_surplus(&tree.dir, entries).map(|()| vec![false; entries.len()])?,
             false => self.start_from_spare((service, &tree.dir), entries, unchanged)?,
         };
-        make_dirs(&tree.dir, entries)?;
+        make_dirs(&tree.dir, entries, &is_kept)?;
         let tree_dir = DirHandle::open(&tree.dir).at("open", &tree.dir)?;
         let existing = parallel::map_items(
             &Vec::from_iter(entries.iter().zip(is_kept)),
             |&(entry, is_kept)| {
                 if is_kept {
-                    return Ok(ExistingContent::linked(entry));
+                    return Ok(ExistingContent::shared(entry, FileOrigin::Kept));
                 }
                 let leftover = if is_resumed { resume_file(&tree, entry)? } else { None };
                 let existing = leftover.map_or_else(
@@ -112,10 +113,9 @@ impl Store {
         let chunk_lengths =
             present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
         let reused_bytes = chunk_lengths.map(u64::from).sum::<u64>() - resumed_bytes;
-        let linked = existing.iter().map(|file| file.is_linked).collect();
         Ok(PartialTree {
             tree,
-            is_linked: linked,
+            shared_origins: existing.iter().map(|file| file.shared_origin).collect(),
             present: Mutex::new(present),
             resumed_bytes,
             reused_bytes,
@@ -252,12 +252,18 @@ impl Store {
     }
 }
 
-/// Creates the directories of a tree, parents first.
-pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), StoreError> {
+/// Creates the directories of a tree, parents first. An entry that `is_kept` stays as it is.
+pub(super) fn make_dirs(
+    tree: &Path,
+    entries: &[ManifestEntry],
+    is_kept: &[bool],
+) -> Result<(), StoreError> {
     disk::ensure_private_dir(tree)?;
     let tree_dir = DirHandle::open(&tree.join(".")).at("open", tree)?;
     let mut dirs_by_depth = BTreeMap::<_, Vec<_>>::new();
-    for entry in entries.iter().filter(|entry| matches!(entry.kind, EntryKind::Dir { .. })) {
+    let dirs =
+        entries.iter().enumerate().filter(|(_, it)| matches!(it.kind, EntryKind::Dir { .. }));
+    for (_, entry) in dirs.filter(|(index, _)| is_kept.get(*index) != Some(&true)) {
         dirs_by_depth.entry(entry.path.components().count()).or_default().push(&entry.path);
     }
     dirs_by_depth.values().try_for_each(|dirs| {
@@ -311,14 +317,23 @@ fn start_file(
         return Ok(no_content);
     };
     if old == entry && store.link_if_intact(previous, (tree, dir), entry)? {
-        return Ok(ExistingContent::linked(entry));
+        return Ok(ExistingContent::shared(entry, FileOrigin::Linked));
     }
     let path = path_in_tree(dir, &entry.path);
     let file = disk::open_to_fill(&path)?;
-    if !previous.open_file(&entry.path).is_ok_and(|old_file| disk::reflink(&old_file, &file, &path))
-    {
+    let old_file = previous.open_file(&entry.path).ok();
+    let Some(old_file) = old_file.filter(|old_file| disk::reflink(old_file, &file, &path)) else {
         return Ok(no_content);
-    }
+    };
     disk::set_len(&file, &path, *size)?;
-    Ok(ExistingContent { valid_offsets: valid_offsets(&file, &path, chunks)?, ..no_content })
+    // Like a hard link, a clone has the very blocks that were verified, so it need not be read.
+    let old_digest = old_file.metadata().ok().and_then(|it| store.hashes.get((&it).into()));
+    if old_digest != Some(digest(old.kind.chunks())) {
+        let valid_offsets = valid_offsets(&file, &path, chunks)?;
+        return Ok(ExistingContent { valid_offsets, ..no_content });
+    }
+    let old_chunks = dedup::offsets(old.kind.chunks()).collect_map();
+    let unmoved =
+        dedup::offsets(chunks).filter(|(offset, chunk)| old_chunks.get(offset) == Some(chunk));
+    Ok(ExistingContent { valid_offsets: unmoved.map(|(offset, _)| offset).collect(), ..no_content })
 }

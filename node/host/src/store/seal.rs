@@ -1,9 +1,11 @@
 //! Sealing turns a fully received release into a staged one: it creates the symlinks, sets the
 //! modes, syncs everything, and then renames the directory.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
 
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
@@ -19,17 +21,23 @@ use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 
-/// With at least this many files, the whole file system is synced at once. Syncing each file would
-/// wait for the journal once per file.
-const SYNCFS_FILES_MIN: u64 = 512;
+/// With at least this many new or changed entries, the whole file system is synced at once. That also
+/// waits for the writes of other programs, but syncing each entry would wait for the journal once for each.
+pub const SYNCFS_ENTRIES_MIN: usize = 512;
+
+/// About what a check of one unchanged file takes on a busy server. A release counts as checked for as long
+/// after its staging as a check would take, whose first results would be as old at its end.
+const CHECK_TIME_PER_FILE: Duration = Duration::from_micros(20);
 
 /// Mode of a release's top directory, which everyone may list. The entries below it have the modes
 /// from the release.
 pub(super) const ROOT_DIR_MODE: u32 = 0o755;
 
-/// How a file has come into a new tree.
+/// How a file or directory has come into a new tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileOrigin {
+    /// Part of the spare tree, and on the disk already.
+    Kept,
     /// Hard link to a file of an earlier release. Setting its mode again would change the ctime there.
     Linked,
     /// Written in one piece from verified bytes, with its final mode.
@@ -56,11 +64,11 @@ impl Store {
             return Err(StoreError::NotStaged { release, missing });
         }
         partial_tree.tree.writeback.close();
-        let entries = partial_tree.is_linked.iter().enumerate();
-        let origins = Vec::from_iter(entries.map(|(index, is_linked)| match is_linked {
-            true => FileOrigin::Linked,
-            false if partial_tree.tree.has_final_mode(index) => FileOrigin::WrittenWhole,
-            false => FileOrigin::Filled,
+        let entries = partial_tree.shared_origins.iter().enumerate();
+        let origins = Vec::from_iter(entries.map(|(index, origin)| match origin {
+            Some(origin) => *origin,
+            None if partial_tree.tree.has_final_mode(index) => FileOrigin::WrittenWhole,
+            None => FileOrigin::Filled,
         }));
         self.stage(&partial.dir, release, &partial.header, &partial_tree.tree.manifest, &origins)
     }
@@ -74,7 +82,8 @@ impl Store {
     ) -> Result<(), StoreError> {
         let files = DirHandle::open(tree).at("open", tree)?;
         let written = manifest.entries().iter().zip(origins).filter(|(entry, origin)| {
-            **origin != FileOrigin::Linked && matches!(entry.kind, EntryKind::File { .. })
+            matches!(origin, FileOrigin::WrittenWhole | FileOrigin::Filled)
+                && matches!(entry.kind, EntryKind::File { .. })
         });
         parallel::map_items(&Vec::from_iter(written), |(entry, _)| {
             let stat = files.stat(&entry.path).at("look at", tree)?;
@@ -123,6 +132,8 @@ impl Store {
         state.partial.remove(&release);
         state.offered.remove(&release);
         state.damaged.remove(&release);
+        let check_time = CHECK_TIME_PER_FILE.mul_f64(manifest.file_count() as f64);
+        state.just_staged = (!is_repair).then(|| (release, Instant::now() + check_time));
         state.staged.insert(release, StagedRelease::from_header(release, header.clone()));
         // The node's loop requests the manifest next, and rereading a large one would delay its
         // reports.
@@ -143,11 +154,16 @@ pub(super) fn finalize_tree(
     manifest: &Manifest,
     origins: &[FileOrigin],
 ) -> Result<(), StoreError> {
+    let is_kept = |index: usize| origins.get(index) == Some(&FileOrigin::Kept);
+    let changed = || manifest.entries().iter().enumerate().filter(|(index, _)| !is_kept(*index));
     // The tree is on one file system, so one sync covers it all.
-    let uses_syncfs = manifest.file_count() >= SYNCFS_FILES_MIN;
+    let uses_syncfs = changed().count() >= SYNCFS_ENTRIES_MIN;
+    let mut kept_parents = BTreeSet::from_iter(
+        changed().filter(|_| !uses_syncfs).filter_map(|(_, entry)| entry.path.parent()),
+    );
     let mut files = Vec::new();
     let mut dirs = vec![(tree.to_owned(), ROOT_DIR_MODE)];
-    for (index, entry) in manifest.entries().iter().enumerate() {
+    for (index, entry) in changed() {
         let has_final_mode = origins.get(index).is_some_and(|it| *it != FileOrigin::Filled);
         if uses_syncfs && has_final_mode {
             continue;
@@ -164,6 +180,8 @@ pub(super) fn finalize_tree(
             }
         }
     }
+    kept_parents.retain(|parent| dirs.iter().all(|(path, _)| *path != tree.join(parent)));
+    files.extend(kept_parents.into_iter().map(|parent| (tree.join(parent), None)));
     parallel::map_items(&files, |(path, mode)| finalize_entry(path, *mode, !uses_syncfs))?;
     // Handle the content before its directory, whose final mode may forbid access.
     for (path, mode) in dirs.iter().rev() {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use baton_base::id::ServiceName;
 use baton_files::error::{IoContext as _, StoreError};
 use baton_files::parallel;
+use baton_files::walk::RELEASE_MODE_BITS;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 use baton_rollout::agent::releases::CheckScope;
 use rustix::process::geteuid;
@@ -40,11 +41,12 @@ impl Store {
             // It may have the last links to files of the release that has just been retired.
             let earlier_spare = self.state().spare_trees.remove(&service);
             earlier_spare.map_or(Ok(()), |spare| self.delete(&spare))?;
-            match self.make_spare(&service, &dir) {
+            let spare = self.make_spare(&service, &dir);
+            self.delete(&dir)?;
+            match spare {
                 Ok(spare) => self.state().spare_trees.extend(spare.map(|it| (service, it))),
                 Err(error) => tracing::warn!(%error, "the next release starts from an empty tree"),
             }
-            self.delete(&dir)?;
         }
         Ok(())
     }
@@ -61,12 +63,15 @@ impl Store {
                 .is_ok_and(|twin| is_directory || twin.st_ino == entry.ino())
                 .then_some(()))
         })?;
+        // The next release syncs only what it changes itself.
+        disk::sync_file_system(dir)?;
         let spare = self.layout.trash().join(self.next_number().to_string());
         disk::rename(&dir.join(TREE), &spare).map(|()| Some(spare))
     }
 
     /// Starts the new `tree` with the spare one of its service, if there is one. Of its files, only those stay
-    /// that are intact, and for whose index in `entries` there is an `unchanged` entry. Returns which do.
+    /// that are intact, and for whose index in `entries` there is an `unchanged` entry. Returns which do,
+    /// and which directories have lost no entry.
     pub(super) fn start_from_spare<'a>(
         &self,
         (service, tree): (&ServiceName, &Path),
@@ -82,8 +87,13 @@ impl Store {
         };
         let kept = self.prune(&spare, ORDINARY_DIRECTORY, |path, found| {
             let Some((index, entry)) = find(entries, path, found)? else { return Ok(None) };
-            let is_directory = matches!(entry.kind, EntryKind::Dir { .. });
-            Ok((is_directory || unchanged(index).is_some_and(is_intact)).then_some(index))
+            let is_wanted = match entry.kind {
+                EntryKind::Dir { mode } => {
+                    found.metadata()?.mode() & 0o7777 == mode & RELEASE_MODE_BITS
+                }
+                _ => unchanged(index).is_some_and(is_intact),
+            };
+            Ok(is_wanted.then_some(index))
         });
         let kept = kept.and_then(|kept| disk::rename(&spare, tree).map(|()| kept));
         for index in kept.inspect_err(|_| _ = self.delete(&spare))? {
@@ -111,15 +121,16 @@ impl Store {
         self.prune(tree, 0, keep).map(drop)
     }
 
-    /// Removes all but the files and directories that `keep` accepts, and returns its results for the files.
-    /// A directory must also be the daemon's, and have the bits of `directory_mode`.
-    fn prune<T: Send>(
+    /// Removes all but the files and directories that `keep` accepts, and returns its results for the files, and for
+    /// the directories that have lost no entry. A directory must also be the daemon's, and have the bits of `directory_mode`.
+    fn prune<T: Copy + Send + Sync>(
         &self,
         tree: &Path,
         directory_mode: u32,
         keep: impl Fn(&Path, &DirEntry) -> io::Result<Option<T>> + Sync,
     ) -> Result<Vec<T>, StoreError> {
-        let kept = parallel::walk_breadth_first(PathBuf::new(), |parent| {
+        let kept = parallel::walk_breadth_first((PathBuf::new(), None), |(parent, own_result)| {
+            let mut own_result = *own_result;
             let (location, mut subdirectories, mut kept) =
                 (tree.join(parent), Vec::new(), Vec::new());
             let dir = DirHandle::open(&location).at("open", &location)?;
@@ -133,8 +144,10 @@ impl Store {
                             it.uid() == geteuid().as_raw()
                                 && it.mode() & directory_mode == directory_mode
                         }));
-                match keep(&path, &entry).at("list", &location)?.filter(|_| is_usable) {
-                    Some(_) if kind.is_dir() => subdirectories.push(path),
+                let result = keep(&path, &entry).at("list", &location)?.filter(|_| is_usable);
+                own_result = own_result.filter(|_| result.is_some());
+                match result {
+                    Some(_) if kind.is_dir() => subdirectories.push((path, result)),
                     Some(result) => kept.push(result),
                     None if kind.is_dir() => self.delete(&entry.path())?,
                     None => {
@@ -147,6 +160,7 @@ impl Store {
                     }
                 }
             }
+            kept.extend(own_result);
             Ok::<_, StoreError>((subdirectories, kept))
         })?;
         Ok(kept.into_iter().flatten().collect())
@@ -176,6 +190,7 @@ fn find<'a>(
 mod tests {
     use std::collections::BTreeSet;
 
+    use super::super::power_cut::{DiskChange, recorded, start_recording};
     use super::super::tests::{fetch_manifest, listing, pack, temp, transfer, write};
     use super::*;
 
@@ -229,6 +244,47 @@ mod tests {
         seed.retire(&BTreeSet::from([third])).and_then(|_| seed.recycle()).unwrap();
         seed.retire(&BTreeSet::new()).and_then(|_| seed.recycle()).unwrap();
         assert_eq!(fs::read_dir(seed.layout.trash()).unwrap().count(), 0, "no release, no spare");
+    }
+
+    #[test]
+    fn update_of_a_large_tree_syncs_only_what_it_has_changed() {
+        let (source, data) = (temp(), [temp(), temp()]);
+        let (source, stores) =
+            (source.path(), data.each_ref().map(|it| Store::open(it.path()).unwrap()));
+        let [seed, receiver] = &stores;
+        let release = |sequence: u64| {
+            let packed = pack(seed, source, &sequence.to_string(), sequence);
+            seed.forget_packed(packed.id);
+            transfer(seed, receiver, &packed.signed);
+            packed.id
+        };
+        for number in 0..600 {
+            write(source, &format!("{}/{number}", number % 4), b"old", 0o644);
+        }
+        let (_, second) = (release(1), release(2));
+        for store in &stores {
+            store.retire(&BTreeSet::from([second])).and_then(|_| store.recycle()).unwrap();
+            start_recording(&store.layout.root);
+        }
+        write(source, "0/0", b"new", 0o644);
+        write(source, "1/added", b"new", 0o644);
+        fs::remove_file(source.join("2/2")).unwrap();
+        let third = release(3);
+        for store in &stores {
+            assert_eq!(listing(&store.tree(third).unwrap()), listing(source));
+            let synced =
+                recorded(&store.layout.root).into_iter().filter_map(|change| match change {
+                    DiskChange::SyncAll(_) => Some("everything".to_owned()),
+                    DiskChange::Sync(path) => {
+                        Some(path.to_str()?.split_once("/tree/")?.1.to_owned())
+                    }
+                    _ => None,
+                });
+            assert_eq!(
+                Vec::from_iter(BTreeSet::from_iter(synced)),
+                ["0", "0/0", "1", "1/added", "2"]
+            );
+        }
     }
 
     #[test]

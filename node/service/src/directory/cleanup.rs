@@ -17,6 +17,7 @@ use super::in_use::UseKind;
 use super::locked::{LOCK, LockedDirectory, NEW_RECORD, Priority, View};
 use super::record::{ContentHasher, EntryContent, ViewRecord, read_content, record_key, walk};
 use super::switch::{LINKING_MARKER, VIEWS_KEPT};
+use super::unsynced::UnsyncedEntries;
 use super::user_data::{ArchiveKind, is_same_file};
 use super::view::copy_with_metadata;
 use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, SPARE, database, fs_step};
@@ -292,15 +293,20 @@ impl LockedDirectory<'_> {
             && self.views.stat(SPARE).is_err();
         let twin = self.current().filter(|_| is_recycled).and_then(|it| self.open(it).ok());
         let (root, path) = (self.open(view)?, self.views.join(view.name()));
-        self.delete_recorded_entries((&root, twin.as_ref()), Path::new(""), record)?;
+        // An interrupted attempt may have changed any directory.
+        let mut unsynced = match self.views.join(view.link_name()).symlink_metadata() {
+            Ok(_) => UnsyncedEntries::NONE,
+            Err(_) => UnsyncedEntries::Any,
+        };
+        self.views.remove_all(view.link_name())?;
+        self.delete_recorded_entries((&root, twin.as_ref()), Path::new(""), record, &mut unsynced)?;
         if twin.is_some() {
+            *self.directory.draft.spare_changes() = unsynced;
             fs_step::rename(&path, &self.views.join(SPARE))?;
         } else {
             fs_step::remove_dir(&path)?;
         }
-        [view.link_name(), view.record_name()]
-            .iter()
-            .try_for_each(|name| self.views.remove_all(name))
+        self.views.remove_all(view.record_name())
     }
 
     /// Deletes the entries that baton has made, except for those that the `twin` directory has too.
@@ -309,6 +315,7 @@ impl LockedDirectory<'_> {
         (dir, twin): (&DirHandle, Option<&DirHandle>),
         parent: &Path,
         record: &ViewRecord,
+        unsynced: &mut UnsyncedEntries,
     ) -> io::Result<()> {
         let twin_inodes = twin.map(inodes).transpose()?.unwrap_or_default();
         for entry in dir.entries()? {
@@ -327,12 +334,15 @@ impl LockedDirectory<'_> {
                     (&dir.open_subdir(name.as_ref())?, twin.as_ref()),
                     &path,
                     record,
+                    unsynced,
                 )?;
                 if twin.is_none() {
                     fs_step::remove_dir(&entry_path)?;
+                    unsynced.add([parent.to_owned()]);
                 }
                 continue;
             }
+            unsynced.add([parent.to_owned()]);
             // A cron job may have written the file since the edits were archived, so read it again
             // before removing its last hard link.
             let hashes =

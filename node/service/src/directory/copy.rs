@@ -33,6 +33,8 @@ pub(super) struct CopiedEntries {
     pub directories: Vec<(PathBuf, DirPermissions)>,
     /// All entries that are not directories, keyed as in a `ViewRecord`.
     pub files: Vec<(String, EntryContent)>,
+    /// Files and directories that were made or changed.
+    pub changed: Vec<PathBuf>,
 }
 
 /// Earlier view whose files can be hard-linked.
@@ -130,6 +132,7 @@ impl LockedDirectory<'_> {
                 pending_dirs.extend(dir_entries.directories.iter().map(|(path, _)| path.clone()));
                 all_entries.directories.extend(dir_entries.directories);
                 all_entries.files.extend(dir_entries.files);
+                all_entries.changed.extend(dir_entries.changed);
             }
         }
         Ok(all_entries)
@@ -150,7 +153,7 @@ impl ViewCopier<'_> {
         let target_dir = TargetDir { handle, path, served_dir, shared_dir, donors };
         for entry in fs::read_dir(self.tree.join(path))? {
             if (self.should_yield)() {
-                return Ok(CopiedEntries::default());
+                return Ok(CopiedEntries { changed: copied.changed, ..CopiedEntries::default() });
             }
             let entry = entry?;
             let name = entry.file_name();
@@ -173,6 +176,7 @@ impl ViewCopier<'_> {
             self.copy_entry(&target_dir, original, &mut copied)?;
         }
         drafted.keys().try_for_each(|name| self.remove_drafted(&target_dir, name))?;
+        copied.changed.extend((!drafted.is_empty()).then(|| path.to_owned()));
         Ok(copied)
     }
 
@@ -225,6 +229,7 @@ impl ViewCopier<'_> {
         if original.metadata.is_dir() {
             if self.reuse_drafted(target_dir, &original, None)?.is_none() {
                 fs_step::create_dir(&entry_path(), 0o700)?;
+                copied.changed.extend([target_dir.path.to_owned(), original.path.clone()]);
             }
             copied.directories.push((
                 original.path,
@@ -258,6 +263,8 @@ impl ViewCopier<'_> {
             (None, false) => update_mtime(self.add_file(target_dir, &original, &content)?)?,
         }
         copied.files.push((record_key(&original.path), content));
+        copied.changed.push(target_dir.path.to_owned());
+        copied.changed.extend(original.metadata.is_file().then_some(original.path));
         Ok(())
     }
 

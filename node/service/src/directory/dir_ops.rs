@@ -43,6 +43,9 @@ pub(crate) trait DirOps: Sized {
 
     /// Syncs the whole file system, which is far faster than syncing each file.
     fn sync(&self) -> io::Result<()>;
+
+    /// Syncs the names and the permissions of this directory, and nothing below it.
+    fn sync_names(&self) -> io::Result<()>;
 }
 
 impl DirOps for DirHandle {
@@ -100,14 +103,22 @@ impl DirOps for DirHandle {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // Tests perform thousands of switches, on a file system that the whole machine shares.
-        #[cfg(test)]
-        if !super::tests::faults::HAS_OWN_DISK.get() {
-            return Ok(());
-        }
-        fs_step::fault_point()?;
-        baton_host::kernel::sync_file_system(self.file())
+        if must_sync()? { baton_host::kernel::sync_file_system(self.file()) } else { Ok(()) }
     }
+
+    fn sync_names(&self) -> io::Result<()> {
+        if must_sync()? { self.file().sync_all() } else { Ok(()) }
+    }
+}
+
+/// Returns `true`, except in tests: those perform thousands of switches, on a file system that the whole
+/// machine shares.
+pub(super) fn must_sync() -> io::Result<bool> {
+    #[cfg(test)]
+    if !super::tests::faults::HAS_OWN_DISK.get() {
+        return Ok(false);
+    }
+    fs_step::fault_point().map(|()| true)
 }
 
 /// Returns the inode of each entry. This takes no system call for each.

@@ -17,6 +17,7 @@ use super::cleanup::CleanupPhase;
 use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
 use super::record::ViewRecord;
+use super::unsynced::UnsyncedEntries;
 use super::{DirHandle, DirPermissions, GroupDirectory, LinkMode, NEW, SPARE, fs_step};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
@@ -28,7 +29,9 @@ type CachedRecord = (FileState, Arc<ViewRecord>);
 
 #[derive(Debug, Default)]
 struct DraftState {
-    release: Mutex<Option<ReleaseId>>,
+    release: Mutex<Option<(ReleaseId, UnsyncedEntries)>>,
+    /// Directories that have lost entries when a view became the spare one.
+    spare_changes: Mutex<UnsyncedEntries>,
     /// Hashes of the files in all views. The daemon uses those of its store, which may have the same files.
     hash_cache: OnceLock<Arc<HashCache>>,
     last_record: Mutex<Option<CachedRecord>>,
@@ -44,8 +47,15 @@ impl ViewDraft {
         }))
     }
 
-    fn replace(&self, new: Option<ReleaseId>) -> Option<ReleaseId> {
+    fn replace(
+        &self,
+        new: Option<(ReleaseId, UnsyncedEntries)>,
+    ) -> Option<(ReleaseId, UnsyncedEntries)> {
         std::mem::replace(&mut self.0.release.lock().unwrap_or_else(PoisonError::into_inner), new)
+    }
+
+    pub(super) fn spare_changes(&self) -> MutexGuard<'_, UnsyncedEntries> {
+        self.0.spare_changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn hash_cache(&self, views: &DirHandle) -> Arc<HashCache> {
@@ -91,30 +101,35 @@ impl GroupDirectory {
             let view = View { number: locked.next_number()?, release };
             locked.clean_up(view, tree, CleanupPhase::BeforeSwitch);
         }
-        locked.resume_draft(release)?;
+        let mut unsynced = locked.resume_draft(release)?;
         let has_waiters = || self.draft.has_waiters();
-        if let Err(error) = locked.copy_release(release, tree, link_mode, &has_waiters) {
-            return locked.views.remove_all(NEW).and(Err(error));
+        match locked.copy_release(release, tree, link_mode, &has_waiters) {
+            Ok(copied) => unsynced.add(copied.changed),
+            Err(error) => return locked.views.remove_all(NEW).and(Err(error)),
         }
-        self.draft.replace(Some(release));
-        // Syncing here shortens the sync during the switch, and needs no lock.
-        let views = locked.views.open_subdir(Path::new(""))?;
-        drop(locked);
-        views.sync()
+        // Syncing here shortens the sync during the switch. Without the lock, a switch could open the draft to
+        // other users, so only a sync that opens no entry runs then.
+        self.draft.replace(Some((release, unsynced.clone())));
+        let draft = locked.views.open_subdir(NEW.as_ref())?;
+        let _lock = matches!(unsynced, UnsyncedEntries::Only(_)).then_some(locked);
+        unsynced.sync(&draft)
     }
 }
 
 impl LockedDirectory<'_> {
     /// Keeps the draft if it belongs to `release`. Otherwise replaces whatever is at `new` with the spare view.
-    pub(super) fn resume_draft(&self, release: ReleaseId) -> io::Result<()> {
+    pub(super) fn resume_draft(&self, release: ReleaseId) -> io::Result<UnsyncedEntries> {
         let draft_exists = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
-        let is_drafted = self.directory.draft.replace(None) == Some(release) && draft_exists;
-        if is_drafted {
-            return Ok(());
+        let draft = self.directory.draft.replace(None);
+        if let Some((_, unsynced)) = draft.filter(|(it, _)| *it == release && draft_exists) {
+            return Ok(unsynced);
         }
         self.views.remove_all(NEW)?;
-        let Ok(spare) = self.views.open_subdir(SPARE.as_ref()) else { return Ok(()) };
+        let Ok(spare) = self.views.open_subdir(SPARE.as_ref()) else {
+            return Ok(UnsyncedEntries::NONE);
+        };
         spare.set_permissions(DirPermissions { mode: 0o700, ..self.views.permissions()? })?;
-        fs_step::rename(&self.views.join(SPARE), &self.views.join(NEW))
+        fs_step::rename(&self.views.join(SPARE), &self.views.join(NEW))?;
+        Ok(std::mem::take(&mut self.directory.draft.spare_changes()))
     }
 }

@@ -26,7 +26,7 @@
 //! baton deletes a file only if a record lists it and it is unchanged, and never crosses a mount.
 //!
 //! - Switching: `switch`, `blockers`, `room`
-//! - Building a view: `view`, `copy`, `draft`
+//! - Building a view: `view`, `copy`, `draft`, `unsynced`
 //! - Cleaning up and verifying views: `record`, `cleanup`, `in_use`, `scrub`
 //! - Linking the directory to a view: `whole_link`, `entry_links`, `stable`, `previous_view`
 //! - Files that are not part of a release: `user_data`, [`persist`], [`database`], `writable`
@@ -59,6 +59,7 @@ mod stable;
 mod switch;
 #[cfg(test)]
 mod tests;
+mod unsynced;
 mod user_data;
 mod view;
 mod whole_link;

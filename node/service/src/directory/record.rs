@@ -96,7 +96,7 @@ pub(super) struct ViewRecord {
     pub(super) permissions: DirPermissions,
     /// Entries that baton copied from the release.
     #[serde(rename = "made")]
-    pub(super) release_entries: BTreeMap<String, EntryContent>,
+    pub(super) release_entries: HashMap<String, EntryContent>,
     /// Entries that users wrote, and that are already hard-linked into the user data directory.
     #[serde(rename = "kept")]
     pub(super) archived_entries: BTreeMap<String, EntryContent>,
@@ -112,7 +112,7 @@ impl ViewRecord {
         Self {
             view,
             permissions,
-            release_entries: BTreeMap::new(),
+            release_entries: HashMap::new(),
             archived_entries: BTreeMap::new(),
         }
     }

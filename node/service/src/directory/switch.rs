@@ -99,7 +99,18 @@ impl LockedDirectory<'_> {
                 self.notify_watchers(previous, target),
             );
         }
-        self.views.sync()?;
+        // A first switch moves the local files, and nested `persist` paths have links at any depth.
+        let has_nested_links = link_mode == LinkMode::Entries
+            && self.directory.persist.iter().any(|path| path.iter().count() > 1);
+        if previous.is_none() || has_nested_links {
+            self.views.sync()?;
+        } else {
+            let local_dir = self.open_local_files().ok();
+            local_dir
+                .iter()
+                .chain([&self.views, &self.parent])
+                .try_for_each(|it| it.sync_names())?;
+        }
         self.warn_on_error(
             "users' files stay in the hidden directory",
             self.move_to_user_data(view.number),

@@ -10,7 +10,6 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use rustix::fs::{Mode, OFlags, open, statvfs};
 
@@ -19,6 +18,7 @@ use super::dir_ops::DirHandle;
 use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
 use super::record::{EntryContent, ViewRecord, read_content, record_key, walk};
+use super::unsynced::UnsyncedEntries;
 use super::{LOCAL_FILES, LinkMode, NEW, fs_step, writable};
 use baton_files::access::FileAccess;
 use baton_host::acl::{self, OtherUsers};
@@ -39,8 +39,8 @@ impl LockedDirectory<'_> {
     /// Builds and syncs a view of the files in `tree`. After a failure, the partial view is
     /// removed.
     pub(super) fn make_view(&self, view: View, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
-        self.resume_draft(view.release)?;
-        let result = self.fill_view(view, tree, link_mode);
+        let unsynced = self.resume_draft(view.release)?;
+        let result = self.fill_view(view, tree, link_mode, unsynced);
         if result.is_err() {
             self.warn_on_error("a part of a copy stays", self.views.remove_all(NEW));
         }
@@ -58,7 +58,13 @@ impl LockedDirectory<'_> {
         if link_mode == LinkMode::Whole { self.writable_paths(release) } else { Vec::new() }
     }
 
-    fn fill_view(&self, view: View, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
+    fn fill_view(
+        &self,
+        view: View,
+        tree: &Path,
+        link_mode: LinkMode,
+        mut unsynced: UnsyncedEntries,
+    ) -> io::Result<()> {
         let (directory, served_dir, view_root) =
             (self.directory, self.open_served()?, self.views.join(NEW));
         let mut permissions = match directory.is_link() && self.current().is_some() {
@@ -72,10 +78,11 @@ impl LockedDirectory<'_> {
         if !readers.is_empty() {
             permissions.mode |= 0o055;
         }
-        let CopiedEntries { directories, files: release_entries } =
+        let CopiedEntries { directories, files: release_entries, changed } =
             self.copy_release(view.release, tree, link_mode, &|| false)?;
+        unsynced.add(changed);
         let mut record = ViewRecord {
-            release_entries: release_entries.into_iter().collect_map(),
+            release_entries: release_entries.into_iter().collect(),
             ..ViewRecord::new(view.name(), permissions)
         };
         let local_dir = match link_mode {
@@ -83,40 +90,46 @@ impl LockedDirectory<'_> {
             LinkMode::Entries | LinkMode::Stable => directory.path.clone(),
         };
         let new_view = DirHandle::open(&view_root)?;
+        let mut add_link = |path: &Path, target: &Path| {
+            let parent = new_view.follow_or_create(path.parent().unwrap_or(path))?;
+            unsynced.add(path.ancestors().skip(1).map(Path::to_owned));
+            fs_step::symlink(target, &parent.join(path.file_name().unwrap_or_default()))
+        };
         for persisted_path in directory.outermost_persist_paths() {
-            let parent =
-                new_view.follow_or_create(persisted_path.parent().unwrap_or(persisted_path))?;
-            fs_step::symlink(
-                local_dir.join(persisted_path),
-                &parent.join(persisted_path.file_name().unwrap_or_default()),
-            )?;
+            add_link(persisted_path, &local_dir.join(persisted_path))?;
         }
         for path in &self.linked_writable(view.release, link_mode) {
             let location = writable::backing_dir(&directory.writable_root(view.release), path);
-            let parent = new_view.follow_or_create(path.parent().unwrap_or(path))?;
-            fs_step::symlink(&location, &parent.join(path.file_name().unwrap_or_default()))?;
+            add_link(path, &location)?;
             record
                 .release_entries
                 .insert(record_key(path), EntryContent::Link(record_key(&location)));
         }
         if self.current().is_none() {
+            unsynced = UnsyncedEntries::Any;
             let result = self.add_earlier_assets(&served_dir, &new_view, &mut record);
             self.warn_on_error("open pages may lack their static files", result);
         }
         for (path, permissions) in directories.iter().rev() {
             // The view's root is still private, so nobody can have planted a symlink on this path.
-            DirHandle::open(&view_root.join(path))?.set_permissions(*permissions)?;
+            let subdirectory = DirHandle::open(&view_root.join(path))?;
+            if subdirectory.permissions()? != *permissions {
+                subdirectory.set_permissions(*permissions)?;
+                unsynced.add([path.clone()]);
+            }
         }
         if link_mode == LinkMode::Whole && !readers.is_empty() {
             self.share_restricted(&new_view, &readers)?;
         }
+        unsynced.sync(&new_view)?;
         new_view.set_permissions(permissions)?;
         // Without a record, the view would look like one from an older baton.
         self.write_new_record(view, record)?;
         self.views.remove_all(view.link_name())?;
         fs_step::symlink(view.name(), &self.views.join(view.link_name()))?;
-        new_view.sync()?;
-        fs_step::rename(&view_root, &self.views.join(view.name()))
+        new_view.sync_names()?;
+        fs_step::rename(&view_root, &self.views.join(view.name()))?;
+        self.views.sync_names()
     }
 
     /// Lets both nginx and PHP read the entries that only their owner could.

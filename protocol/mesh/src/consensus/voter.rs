@@ -9,7 +9,9 @@ use std::sync::Arc;
 use slog::{Discard, Logger, o};
 
 use super::backoff::ElectionBackoff;
-use super::config::{HEARTBEAT_TICKS, TICK, TICKS_PER_WAKE_MAX, VoterConfig};
+use super::config::{
+    CALM_TICKS, ELECTION_TICKS, HEARTBEAT_TICKS, TICK, TICKS_PER_WAKE_MAX, VoterConfig,
+};
 use super::disk_records::{
     RestoreError, StoredVoter, VoterIdentity, read_stored_voter, write_entry, write_hard_state,
 };
@@ -281,6 +283,10 @@ impl Voter {
     }
 
     fn dispatch(&mut self, input: Input) {
+        // The ticks that it has slept through lie before this input, which may reset their count.
+        if self.is_calm_follower() && self.now < self.last_tick.after(TICK * CALM_TICKS) {
+            self.advance_clock();
+        }
         match input {
             Input::Timeout => self.advance_clock(),
             Input::Propose { handle, command } => self.propose(handle, command),
@@ -302,6 +308,14 @@ impl Voter {
         if !self.has_failed() {
             self.process_ready();
         }
+    }
+
+    /// Returns whether this is a follower whose election timeout is more than [`CALM_TICKS`] away.
+    fn is_calm_follower(&self) -> bool {
+        let raft = &self.raft.raft;
+        raft.state == StateRole::Follower
+            && raft.leader_id != INVALID_ID
+            && raft.election_elapsed + (CALM_TICKS as usize) < ELECTION_TICKS
     }
 
     /// Advances the clock of raft-rs to the current time.
@@ -386,7 +400,11 @@ impl Machine for Voter {
 
     fn poll_timeout(&self) -> Option<Instant> {
         // A leader acts only on ticks with a heartbeat.
-        let ticks = if self.is_raft_leader() { HEARTBEAT_TICKS as u32 } else { 1 };
+        let ticks = match () {
+            () if self.is_raft_leader() => HEARTBEAT_TICKS as u32,
+            () if self.is_calm_follower() => CALM_TICKS,
+            () => 1,
+        };
         (!self.has_failed()).then(|| self.last_tick.after(TICK * ticks))
     }
 
