@@ -172,8 +172,11 @@ use_act() {
 
 # Runs workflows on this machine, without Docker.
 run_act() { # event, option…
+  mkdir -p "$work/no-cache"
+  echo '{name: cache, description: Keeps nothing, runs: {using: composite, steps: []}}' >"$work/no-cache/action.yml"
   HOME=$work XDG_CACHE_HOME=$work/cache ACT_DISABLE_VERSION_CHECK=1 env -u BATON_KEY -u BATON_REMOTE -u BATON_PROGRAM \
     act "$@" --platform ubuntu-24.04=-self-hosted --no-cache-server --container-daemon-socket - \
     --local-repository "your-organization/baton@$(printf '%040d' 1)=$work/action" \
+    --local-repository "$(grep -o 'actions/cache@[0-9a-f]*' "$work/action/integrations/github/action.yml")=$work/no-cache" \
     --secret "BATON_KEY=$BATON_KEY" --var "BATON_REMOTE=$BATON_REMOTE"
 }

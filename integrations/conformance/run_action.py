@@ -32,7 +32,8 @@ def run(path, output, summary, given):
         contexts[f"inputs.{name}"] = evaluate(value, contexts)
 
     code = 0
-    for step in action["runs"]["steps"]:
+    # The only other action keeps a cache.
+    for step in filter(lambda step: "uses" not in step, action["runs"]["steps"]):
         with tempfile.TemporaryDirectory() as folder:
             script, outputs = Path(folder, "step.sh"), Path(folder, "outputs")
             script.write_text(step["run"])

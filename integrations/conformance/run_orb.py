@@ -60,6 +60,8 @@ def run(command, bash_env, given):
 
     code = 0
     for step in command["steps"]:
+        if step.keys() & {"restore_cache", "save_cache"}:
+            continue
         step = step["run"]
         if code and step.get("when") != "always":
             continue

@@ -64,6 +64,14 @@ outputs:
 runs:
   using: composite
   steps:
+    # The last upload makes the next one a patch. In a public repository, any pull request could read those files.
+    - name: Keep the last upload
+      if: github.event.repository.private && (inputs.project || inputs.directory)
+      uses: actions/cache@55cc8345863c7cc4c66a329aec7e433d2d1c52a9 # v6.1.0
+      with:
+        path: ~/.cache/baton/uploads
+        key: baton-${{ inputs.group }}-${{ github.run_id }}-${{ github.run_attempt }}
+        restore-keys: baton-${{ inputs.group }}-
     - name: Deploy
       id: deploy
       shell: bash

@@ -20,6 +20,7 @@ pub mod broken_disk;
 pub mod browser;
 pub mod canary;
 pub mod client;
+pub mod corpus;
 pub mod cross_check;
 pub mod faults;
 pub mod flood;

@@ -121,6 +121,8 @@ pub enum SetupStep {
     Key(KeyName, Rights),
     /// Returns the id and the rights of this server's signing key, if it has one.
     OwnKey,
+    /// Returns the CPU architecture of a group's servers.
+    Architecture(GroupName),
     /// Returns the servers that can deploy.
     Deployers,
     /// Allows a key to deploy to a group. Returns whether that is a change.
@@ -196,6 +198,9 @@ impl SetupStep {
                 keys::local_signer(&context)?
                     .map(|signer| (signer.credential().key, signer.credential().rights.clone()))
             ),
+            Self::Architecture(group) => {
+                json!(baton_deploy::plan::server_architecture(&context, &group).await)
+            }
             Self::Deployers => json!(globals.client().deployers().await?),
             Self::LetDeploy(key, group) => {
                 json!(credential::grant_deploy(&context, key, &group).await?)

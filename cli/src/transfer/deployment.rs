@@ -51,7 +51,9 @@ pub async fn run(
         return RelayedCommand::for_download(url)?.run(&laptop.connect()?).await;
     }
     let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
-    let source = files.for_upload(&globals.client_context(), version, takes_plain).await?;
+    let architecture = laptop.server_architecture(&group, service.as_ref());
+    let source =
+        files.for_upload(&globals.client_context(), version, takes_plain, architecture).await?;
     let (mut server, will_build) = (laptop.connect()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
     // Errors are ignored here. The relayed command reports a problem with the daemon or the group
@@ -151,6 +153,19 @@ impl Laptop {
             name.and_then(|name| status.group(&name))
                 .is_some_and(|view| view.is_plain || view.version.is_none())
         })
+    }
+
+    /// Returns the CPU architecture that all servers of a group have.
+    pub async fn server_architecture(
+        &self,
+        group: &GroupOption,
+        service: Option<&ServiceName>,
+    ) -> Option<String> {
+        let server = self.connect().ok()?;
+        let status = server.run_json::<MeshStatus>("status", ssh::Input::Empty).ok()?;
+        let step =
+            json!(SetupStep::Architecture(group.clone().select_for(&status.groups, service).ok()?));
+        server.run_json("setup-step", ssh::Input::Text(&step.to_string())).ok()?
     }
 
     /// Returns the servers besides `server` that can make a release. It connects to each only when

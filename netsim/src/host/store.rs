@@ -75,8 +75,6 @@ pub(crate) struct SimulatedStore {
     /// Seeded releases that no `Retain` has named yet. They stay, as in the real store, because the
     /// daemon may not know them.
     newly_seeded: BTreeSet<ReleaseId>,
-    /// All releases that were ever seeded here.
-    seeded: BTreeSet<ReleaseId>,
     /// Portions, each with the chunks that are here.
     portions: BTreeMap<ReleaseId, (Portion, BTreeSet<u32>)>,
 }
@@ -93,14 +91,17 @@ impl SimulatedStore {
         };
         self.releases.insert(simulated_release.signed.id(), stored);
         self.newly_seeded.insert(simulated_release.signed.id());
-        self.seeded.insert(simulated_release.signed.id());
         let (header, contents) =
             (simulated_release.signed.clone(), simulated_release.contents.clone());
         StoreEvent::Present { header, contents, origin: true }
     }
 
-    pub(crate) fn has_seeded(&self, release: ReleaseId) -> bool {
-        self.seeded.contains(&release)
+    /// Returns the number of an object's chunks that are here, intact or not.
+    pub(crate) fn chunk_count(&self, object: ObjectId) -> usize {
+        self.releases.get(&object.release).map_or(0, |stored| match object.part {
+            ReleasePart::Manifest => stored.manifest.len(),
+            ReleasePart::Content => stored.content.len(),
+        })
     }
 
     /// Stores a portion that this host has read.

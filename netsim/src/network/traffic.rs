@@ -171,12 +171,8 @@ impl World {
                 Event::Daemon(from, DaemonEvent::UploadFailed { to: node, object, chunks }),
             );
         };
-        self.checker.check(patches::check(
-            from,
-            &self.hosts[from].store,
-            object.release,
-            policy.patch,
-        ));
+        let has_whole = Some(self.hosts[from].store.chunk_count(object)) == list.map(|it| it.len());
+        self.checker.check(patches::check(from, has_whole, policy.patch));
         // Some chunks have no predecessor, and some patches have left the cache of a forwarder.
         let patch_base = policy.patch.filter(|_| self.rng.chance(7, 8)).map(PatchPolicy::base);
         let bytes: u32 = if patch_base.is_some() { bytes / self.bulk.patch_ratio() } else { bytes };

@@ -86,7 +86,7 @@ fn scenario_mutants_break_the_expected_rule() {
         (Mutant::AbsentWhileUsed, "becomes absent while it gets users"),
         (Mutant::PortionByAnybody, "one that no publisher has signed"),
         (Mutant::QuotaIgnored, "beyond its quota"),
-        (Mutant::PatchByAnybody, "that it has not seeded"),
+        (Mutant::PatchByAnybody, "that it still fetches"),
         (Mutant::JobTwice, "twice"),
         (Mutant::JobForgotten, "twice"),
         (Mutant::JobBesideItself, "beside that of host"),

@@ -1,11 +1,13 @@
 //! Messages of an upload, for all its transports. They are internal to baton, so scripts cannot rely
 //! on them. The crate `baton-upload` describes the protocol.
 
-use baton_base::id::ReleaseId;
+use baton_base::id::{ChunkHash, ReleaseId};
 use baton_base::limits::CHUNK_BYTES_MAX;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::compression::Encoding;
+use baton_mesh::patch::{RangePatch, SignatureRequest};
 use baton_mesh::swarm::Bitmap;
+use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::CommandError;
@@ -14,8 +16,11 @@ use crate::view::SeedResult;
 /// Maximum size of an encoded request: the largest chunk, and what surrounds it.
 pub const REQUEST_BYTES_MAX: usize = CHUNK_BYTES_MAX + 64 * 1024;
 
-/// Every request is safe to repeat. All but `Put` name the chunks that hold the upload's list of
-/// files.
+/// A client that can make patches appends this to the chunks of its `Begin`. A server of the previous release
+/// only reports it as missing, whereas it would refuse a new request.
+pub const ASKS_FOR_BASE: ChunkRef = ChunkRef { hash: ChunkHash([0; 32]), len: 0 };
+
+/// Every request is safe to repeat. A `Vec<ChunkRef>` has the chunks that hold the upload's list of files.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum UploadRequest {
     /// Asks which chunks of the list itself are missing.
@@ -33,6 +38,35 @@ pub enum UploadRequest {
     Offer(Vec<ChunkRef>),
     /// Ends the upload. A signed release then enters the mesh.
     Finish(Vec<ChunkRef>),
+    /// Like `Offer`, and also asks for a base.
+    OfferWithBase(Vec<ChunkRef>),
+    /// Asks for the signatures of a base.
+    Sign(ChunkHash, SignatureRequest),
+    /// Like `Put`. If the patch fails, the response is `Incomplete`, and the following requests are dropped.
+    Patch { lens: Vec<u32>, base: ChunkHash, patch: RangePatch },
+}
+
+/// Chunks that the server has, and that an upload probably replaces.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UploadBase {
+    /// Name by which later requests refer to this list.
+    pub id: ChunkHash,
+    /// The first bytes of each chunk's hash, and its length. There may be thousands, so they are encoded.
+    pub chunks: Base64Bytes,
+}
+
+/// Bytes in a response, which travels as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Base64Bytes(String);
+
+impl Base64Bytes {
+    pub fn new(bytes: &[u8]) -> Self {
+        Self(BASE64.encode(bytes))
+    }
+
+    pub fn decode(&self) -> Result<Vec<u8>, CommandError> {
+        BASE64.decode(self.0.as_bytes()).map_err(CommandError::error)
+    }
 }
 
 /// Response to an upload. The content is only for baton itself.
@@ -53,6 +87,9 @@ pub enum UploadResponse {
     Incomplete,
     /// This server has no room, but another one may have. The text says how much is missing.
     DiskFull(String),
+    /// Like `Missing`, for a client that can make patches.
+    MissingWithBase(Bitmap, Option<UploadBase>),
+    Signatures(Base64Bytes),
 }
 
 /// Response to an upload in a form that this version does not take.

@@ -107,12 +107,13 @@ impl FileInput {
 
     /// Finds or fetches the files. On a server, an image without a `baton.toml` gets that of the
     /// release that `group` runs. `takes_plain_release` is awaited only if the files have links that a plain
-    /// release would follow.
+    /// release would follow, and `server_architecture` only for an image with several platforms.
     pub async fn fetch(
         &self,
         context: &ClientContext,
         group: Option<&GroupName>,
         takes_plain_release: impl Future<Output = bool>,
+        server_architecture: impl Future<Output = Option<String>>,
     ) -> Result<ReleaseSource, CommandError> {
         let source = match &self.location {
             SourceLocation::Path(path) => ReleaseSource::from_local_path(path)?,
@@ -122,7 +123,7 @@ impl FileInput {
             SourceLocation::Url(url) => return url.download(context, self.asset.sha256).await,
         };
         let group = group.filter(|_| context.client.remote().is_none());
-        let source = source.with_image(context, &self.image, group).await?;
+        let source = source.with_image(context, &self.image, group, server_architecture).await?;
         if self.runs_build {
             Ok(source)
         } else {
@@ -143,8 +144,9 @@ impl FileInput {
         context: &ClientContext,
         version: Option<&Version>,
         takes_plain_release: impl Future<Output = bool>,
+        server_architecture: impl Future<Output = Option<String>>,
     ) -> Result<ReleaseSource, CommandError> {
-        let source = self.fetch(context, None, takes_plain_release).await?;
+        let source = self.fetch(context, None, takes_plain_release, server_architecture).await?;
         source.check(context, version)?;
         source.for_upload(context, self.runs_build, &self.asset)
     }

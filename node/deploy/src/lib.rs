@@ -240,10 +240,11 @@ async fn fetch_checked(
 ) -> Result<ReleaseSource, CommandError> {
     let (version, takes_plain) =
         (options.version.as_ref(), plain::is_taken_by(context, &options.group));
+    let architecture = plan::server_architecture(context, &options.group);
     let source = if context.client.remote().is_some() {
-        files.for_upload(context, version, takes_plain).await?
+        files.for_upload(context, version, takes_plain, architecture).await?
     } else {
-        let source = files.fetch(context, Some(&options.group), takes_plain).await?;
+        let source = files.fetch(context, Some(&options.group), takes_plain, architecture).await?;
         source.check(context, version)?;
         source.with_build(context, files.runs_build, &files.asset)?
     };

@@ -52,8 +52,14 @@ pub async fn preview(
             None
         }
         Input::Files(files) => {
-            let source =
-                files.fetch(context, Some(group), plain::is_taken_by(context, group)).await?;
+            let source = files
+                .fetch(
+                    context,
+                    Some(group),
+                    plain::is_taken_by(context, group),
+                    server_architecture(context, group),
+                )
+                .await?;
             problems = source.problems(version.as_ref());
             Some(source.with_build(context, files.runs_build, &files.asset)?)
         }
@@ -294,4 +300,9 @@ pub fn describe(plan: &RolloutPlan) -> String {
         lines.extend(problems.map(|it| format!("{label}: {}", problem::describe(it))));
     }
     lines.join("\n")
+}
+
+/// Returns the CPU architecture that all servers of a group have. A later request reports an error.
+pub async fn server_architecture(context: &ClientContext, group: &GroupName) -> Option<String> {
+    fetch(&context.client, group, None).await.ok()?.architecture
 }

@@ -226,6 +226,7 @@ async fn send(
     let (id, has_other_files) = match response {
         UploadResponse::Seeded(seeded) => {
             context.print_progress(|| stats.describe(""));
+            seeded.hint().into_iter().for_each(|hint| context.print_progress(|| hint));
             (registered_id(seeded)?, false)
         }
         UploadResponse::Known { release, is_identical } => {

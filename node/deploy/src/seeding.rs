@@ -50,7 +50,10 @@ pub(super) async fn run(
     let mut timer = ProgressTimer::new(Instant::now());
     loop {
         tokio::select! {
-            seeded = &mut seeding => return seeded,
+            seeded = &mut seeding => {
+                seeded.iter().filter_map(SeedResult::hint).for_each(|hint| context.print_progress(|| hint));
+                return seeded;
+            }
             () = tokio::time::sleep(POLL_INTERVAL) => {
                 let seeds = client.seeds().await.unwrap_or_default();
                 let here = seeds.iter().find(|it| Path::new(&it.source) == request.source);

@@ -204,6 +204,11 @@ impl NetHandle {
         self.with_send_queue(to, |send_queue| send_queue.send_bulk(ticket, frame)).unwrap_or(false)
     }
 
+    /// Returns whether chunks wait for the connection to a node.
+    pub fn has_bulk_backlog(&self, to: NodeId) -> bool {
+        self.with_send_queue(to, SendQueue::has_bulk_backlog).unwrap_or(false)
+    }
+
     /// Cancels a chunk that still waits to be sent.
     pub fn cancel_bulk(&self, to: NodeId, ticket: u64) {
         self.with_send_queue(to, |send_queue| send_queue.cancel_bulk(ticket));

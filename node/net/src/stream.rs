@@ -101,6 +101,10 @@ impl SendQueue {
         self.bulk.try_send((ticket, frame)).is_ok()
     }
 
+    pub(crate) fn has_bulk_backlog(&self) -> bool {
+        self.bulk.capacity() < self.bulk.max_capacity()
+    }
+
     pub(crate) fn cancel_bulk(&self, ticket: u64) {
         let mut canceled_tickets =
             self.canceled_tickets.lock().unwrap_or_else(PoisonError::into_inner);

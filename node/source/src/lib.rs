@@ -134,6 +134,7 @@ impl ReleaseSource {
         context: &ClientContext,
         options: &ImageOptions,
         group: Option<&GroupName>,
+        server_architecture: impl Future<Output = Option<String>>,
     ) -> Result<Self, CommandError> {
         let bundled_archive =
             find_archive(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
@@ -159,8 +160,9 @@ impl ReleaseSource {
         }
         image::check_definition(&path, &self.path.to_string_lossy())?;
         context.print_progress(|| format!("reading the image {name}"));
-        let version =
-            self.version.or(Some(image::add_to_release(name, options.engine, &path).await?));
+        let version = self.version.or(Some(
+            image::add_to_release(name, options.engine, &path, server_architecture).await?,
+        ));
         Ok(Self {
             path,
             origin: self.origin,

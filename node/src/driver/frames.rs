@@ -6,7 +6,7 @@ use baton_base::id::ReleaseId;
 use baton_files::error::StoreError;
 use baton_host::store::Store;
 use baton_mesh::chunk::ChunkSet;
-use baton_mesh::compression::{self, Encoding};
+use baton_mesh::compression::{self, Effort, Encoding};
 use baton_mesh::swarm::{CompressionPolicy, ObjectId, PatchPolicy, UploadPolicy};
 use baton_net::BulkFrame;
 
@@ -62,6 +62,7 @@ impl FrameBuilder {
         object: ObjectId,
         chunks: ChunkSet,
         policy: UploadPolicy,
+        effort: Effort,
     ) -> Option<BulkFrame> {
         if let Some(frame) = self.cached(object, chunks, policy) {
             return Some(frame);
@@ -75,8 +76,9 @@ impl FrameBuilder {
             return frame(Encoding::Patch, payload);
         }
         if policy.compression == CompressionPolicy::On
-            && let Some(payload) =
-                self.cache.compress((object, chunks, None), || compression::compress(&plain))
+            && let Some(payload) = self
+                .cache
+                .compress((object, chunks, None), || compression::compress(&plain, effort))
         {
             return frame(Encoding::Zstd, payload);
         }

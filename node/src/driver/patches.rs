@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
@@ -17,9 +17,13 @@ use baton_mesh::swarm::{ObjectId, ReleasePart};
 use super::receiving::FrameError;
 use super::storage::read_chunk;
 
-/// Indexes in memory: those of the manifest and the content of two releases. Each takes at most
+/// Indexes in memory: those of the manifest and the content of three bases. Each takes at most
 /// 48 MiB.
-const INDEXES_MAX: usize = 4;
+const INDEXES_MAX: usize = 6;
+
+/// Time after which uploads go without patches until the index is ready. The swarm asks for patches only where
+/// they pay, so a busy machine must not give them up.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Index that a thread is building, or has built.
 struct PendingIndex {
@@ -32,7 +36,7 @@ struct PendingIndex {
 /// An object, its base, and the index of that base.
 type IndexEntry = (ObjectId, ReleaseId, Arc<PendingIndex>);
 
-/// Makes the patches of the releases that were seeded here.
+/// Makes the patches of releases that are whole here.
 pub(super) struct PatchMaker {
     store: Arc<Store>,
     indexes: Mutex<VecDeque<IndexEntry>>,
@@ -85,10 +89,7 @@ impl PatchMaker {
                     .map(|(index, chunk)| (index, chunk.len)),
             )
         };
-        let (replaced, deadline) = (
-            only_in(&old, &new),
-            Instant::now() + patch::index_wait(total_len(&only_in(&new, &old))),
-        );
+        let (replaced, deadline) = (only_in(&old, &new), Instant::now() + INDEX_TIMEOUT);
         let pending =
             Arc::new(PendingIndex { index: Mutex::default(), is_built: Condvar::new(), deadline });
         let (store, target) = (Arc::clone(&self.store), Arc::downgrade(&pending));

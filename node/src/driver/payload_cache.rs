@@ -123,7 +123,7 @@ impl<T: Clone> FifoCache<T> {
 
 #[cfg(test)]
 mod tests {
-    use baton_mesh::compression::compress;
+    use baton_mesh::compression::{Effort, compress};
     use baton_mesh::swarm::ReleasePart;
 
     use super::*;
@@ -141,13 +141,15 @@ mod tests {
         let (cache, plain) = (PayloadCache::default(), vec![7; 100_000]);
         let payloads = std::thread::scope(|scope| {
             [(); 4]
-                .map(|()| scope.spawn(|| cache.compress(key(0), || compress(&plain))))
+                .map(|()| {
+                    scope.spawn(|| cache.compress(key(0), || compress(&plain, Effort::Quick)))
+                })
                 .map(|thread| thread.join().unwrap().unwrap())
         });
         assert!(payloads.iter().all(|payload| Arc::ptr_eq(payload, &payloads[0])));
         let received = Arc::new(vec![1, 2, 3]);
         cache.add_compressed(key(1), &received);
-        assert_eq!(cache.compress(key(1), || compress(&plain)), Some(received));
+        assert_eq!(cache.compress(key(1), || compress(&plain, Effort::Quick)), Some(received));
     }
 
     #[test]

@@ -172,7 +172,7 @@ impl PatchApplier {
 mod tests {
     use baton_base::id::{NodeId, Sequence};
     use baton_mesh::chunk::ChunkSet;
-    use baton_mesh::compression::compress;
+    use baton_mesh::compression::{Effort, compress};
     use baton_release::header::SourceKind;
     use tempfile::TempDir;
     use tokio::sync::Semaphore;
@@ -243,9 +243,12 @@ mod tests {
             object,
             chunks: ChunkSet::from_indexes(indexes).unwrap(),
             encoding: Encoding::Zstd,
-            payload: compress(("a".repeat(a_count) + &"b".repeat(b_count)).as_bytes())
-                .unwrap()
-                .into(),
+            payload: compress(
+                ("a".repeat(a_count) + &"b".repeat(b_count)).as_bytes(),
+                Effort::Quick,
+            )
+            .unwrap()
+            .into(),
         };
         for bad in
             [frame([0, 1], 1000, 20_000_000), frame([0, 1], 1001, 999), frame([0, 2], 1000, 1000)]

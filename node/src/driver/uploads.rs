@@ -8,6 +8,7 @@ use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 use baton_host::priority::spawn_low_priority;
 use baton_mesh::chunk::ChunkSet;
+use baton_mesh::compression::Effort;
 use baton_mesh::swarm::{ObjectId, PatchPolicy, UploadPolicy};
 use baton_net::{BulkFrame, NetHandle};
 use tokio::sync::mpsc;
@@ -82,7 +83,9 @@ impl ChunkSender {
             next
         };
         while let Some((ticket, Upload { to, object, chunks }, policy)) = take_next() {
-            self.send(ticket, to, self.frames.build(object, chunks, policy));
+            let effort =
+                Effort::with_time_to_spare(!policy.is_link_fast && self.net.has_bulk_backlog(to));
+            self.send(ticket, to, self.frames.build(object, chunks, policy, effort));
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use baton_base::codec;
 use baton_base::id::{GroupName, KeyId, LogIndex};
+use baton_base::level::Level;
 use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Node;
 use baton_rollout::cluster::build_request::SignedBuildRequest;
@@ -26,6 +27,7 @@ struct AuthorizedCall {
     group: GroupName,
     body: Vec<u8>,
     variables: BTreeMap<String, KeyId>,
+    level: Level,
 }
 
 /// Authorizes a call, and returns a blocking closure that executes it. The response is an encoded
@@ -49,7 +51,13 @@ pub(super) fn authorize(
                 },
             )?;
             let variables = node.compare_builds(&call.group).keys();
-            Ok(AuthorizedCall { key, group: call.group, body: call.body, variables })
+            Ok(AuthorizedCall {
+                key,
+                group: call.group,
+                body: call.body,
+                variables,
+                level: node.cluster().level(),
+            })
         });
     let applied_index = node.cluster().applied();
     move |config| {
@@ -66,9 +74,11 @@ impl AuthorizedCall {
     fn execute(self, config: &Config) -> Result<BuildMessage, CommandError> {
         let receiver = || UploadReceiver::for_sources(&config.data_dir, &self.key);
         Ok(match codec::decode(&self.body).map_err(CommandError::refused)? {
-            BuildJobRequest::Upload(request) => {
-                encode_response(receiver()?.handle(&UploadReceiver::decode_request(&request)?))
-            }
+            BuildJobRequest::Upload(request) => encode_response(
+                receiver()?
+                    .with_patches(self.level >= Level::EIGHTH)
+                    .handle(&UploadReceiver::decode_request(&request)?),
+            ),
             BuildJobRequest::Offer(_) | BuildJobRequest::Unused => {
                 return Err(CommandError::refused(baton_api::upload::OUTDATED_CLIENT));
             }

@@ -1,4 +1,4 @@
-//! A server's cache of uploaded chunks, each in a file that is named after its hash. Each deploy key
+//! A cache of uploaded chunks, each in a file that is named after its hash. Each deploy key
 //! (the credential of a CI job) has separate caches with a quota. In a shared cache, a key could
 //! find and read other users' files by their hashes.
 //!
@@ -30,6 +30,9 @@ const CACHE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The same for a key's releases. The store keeps their chunks, so only their lists need room.
 const RELEASE_CACHE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
+/// The same for a client, which keeps what it has uploaded as the base of its next patches.
+const CLIENT_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
 /// A chunk that is unused for this long is deleted, whatever the cache's size.
 const CHUNK_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -40,7 +43,7 @@ const CHUNK_RETENTION_MIN: Duration = Duration::from_secs(3600);
 /// Hard quota for the sources of one deploy key.
 const KEY_BYTES_MAX: u64 = 2 * CACHE_BYTES_MAX;
 
-/// Disk space that the sources of deploy keys must leave free for the services.
+/// Disk space that the sources of deploy keys, and a client's cache, must leave free.
 const RESERVED_BYTES: u64 = 256 * 1024 * 1024;
 
 /// A key's releases may fill the free disk space divided by this number. A release needs as much
@@ -61,9 +64,11 @@ pub(crate) enum CacheKind {
     Admins,
     SourcesOfKey,
     ReleasesOfKey,
+    /// This machine's own uploads.
+    Client,
 }
 
-/// Chunk cache on a server. Only its owner can read it. All methods do blocking I/O.
+/// Chunk cache. Only its owner can read it. All methods do blocking I/O.
 #[derive(Clone, Debug)]
 pub struct UploadCache {
     /// Holds the chunks, and records of the deployments of uploads.
@@ -115,12 +120,26 @@ impl UploadCache {
     pub(crate) fn get(&self, hash: ChunkHash) -> Option<Vec<u8>> {
         let (mut file, mut bytes) = (File::open(self.path(hash)).ok()?, Vec::new());
         file.set_modified(SystemTime::now()).and_then(|()| file.read_to_end(&mut bytes)).ok()?;
-        (ChunkRef::from_bytes(&bytes).hash == hash).then_some(bytes)
+        let is_intact = ChunkRef::from_bytes(&bytes).hash == hash;
+        if !is_intact {
+            self.remove(hash);
+        }
+        is_intact.then_some(bytes)
+    }
+
+    /// Returns whether a chunk is present, without reading it, and updates its time of last use.
+    pub(crate) fn touch(&self, hash: ChunkHash) -> bool {
+        File::open(self.path(hash)).and_then(|file| file.set_modified(SystemTime::now())).is_ok()
+    }
+
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = ChunkHash> {
+        let files = fs::read_dir(self.directory.join("chunks")).into_iter().flatten().flatten();
+        files.filter_map(|file| file.file_name().to_str()?.parse().ok())
     }
 
     /// Stores chunks, within the quota.
     pub(crate) fn put(&self, chunks: &[impl AsRef<[u8]>]) -> io::Result<()> {
-        if self.kind != CacheKind::Admins {
+        if matches!(self.kind, CacheKind::SourcesOfKey | CacheKind::ReleasesOfKey) {
             self.charge(disk_bytes(chunks.iter().map(|chunk| chunk.as_ref().len() as u64)))?;
         }
         chunks.iter().map(AsRef::as_ref).try_for_each(|bytes| {
@@ -160,7 +179,9 @@ impl UploadCache {
                 let quota = format_bytes(KEY_BYTES_MAX);
                 Err(io::Error::other(format!("a key may upload {quota} in an hour")))
             }
-            CacheKind::Admins | CacheKind::SourcesOfKey => self.check_disk_space(new_bytes),
+            CacheKind::Admins | CacheKind::SourcesOfKey | CacheKind::Client => {
+                self.check_disk_space(new_bytes)
+            }
             // What is in the cache was free before the upload.
             CacheKind::ReleasesOfKey => {
                 self.check_disk_space(total_bytes.saturating_mul(UPLOAD_SPACE_DIVISOR) - used_bytes)
@@ -170,7 +191,11 @@ impl UploadCache {
 
     /// Rejects an upload that would fill the disk, which the services also need.
     pub(crate) fn check_disk_space(&self, bytes: u64) -> io::Result<()> {
-        let reserved_bytes = if self.kind == CacheKind::SourcesOfKey { RESERVED_BYTES } else { 0 };
+        let reserved_bytes = if matches!(self.kind, CacheKind::SourcesOfKey | CacheKind::Client) {
+            RESERVED_BYTES
+        } else {
+            0
+        };
         let (needed, disk) =
             (bytes.saturating_add(reserved_bytes), rustix::fs::statvfs(&self.directory)?);
         match disk.f_bavail.saturating_mul(disk.f_frsize) {
@@ -190,6 +215,7 @@ impl UploadCache {
         let max_bytes = match self.kind {
             CacheKind::Admins | CacheKind::SourcesOfKey => CACHE_BYTES_MAX,
             CacheKind::ReleasesOfKey => RELEASE_CACHE_BYTES_MAX,
+            CacheKind::Client => CLIENT_BYTES_MAX,
         };
         let files = fs::read_dir(self.directory.join("chunks"))?.flatten().filter_map(|entry| {
             let file = entry.metadata().ok()?;
@@ -203,7 +229,8 @@ impl UploadCache {
         files.sort();
         for (age, size, path) in files {
             total_bytes += size;
-            if age > CHUNK_RETENTION_MIN && (total_bytes > max_bytes || age > CHUNK_RETENTION) {
+            let may_be_needed = age <= CHUNK_RETENTION_MIN && self.kind != CacheKind::Client;
+            if !may_be_needed && (total_bytes > max_bytes || age > CHUNK_RETENTION) {
                 // A concurrent upload may have deleted it already.
                 let _ = fs::remove_file(path);
             } else {

@@ -14,16 +14,23 @@
 //! The server keeps no state but its [`cache`] of chunks, so an interrupted upload just begins
 //! again, and skips what has arrived. A chunk in one of the server's releases is not missing either.
 //!
+//! With each list of missing chunks, the server names a *base*: its chunks that the missing ones probably replace.
+//! The client sends patches against those that it has kept from its last upload, or whose signatures it asks for.
+//!
 //! A [`UploadTransport`] carries the requests: [`pipe`] for ssh, and HTTP for a client with a key.
 //!
 //! - `sender`, `receiver`: the two sides of the protocol
+//! - `base`, `encoder`: the server's and the client's part of the patches
 //! - `file_list`: the list of an upload that is not signed yet
 
+mod base;
 pub mod cache;
+mod encoder;
 mod file_list;
 pub mod pipe;
 mod receiver;
 mod sender;
+mod sent_chunks;
 #[cfg(test)]
 mod tests;
 mod upload;

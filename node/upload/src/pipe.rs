@@ -63,14 +63,15 @@ pub fn serve(
     if read_exact(&mut input, GREETING.len()).map_err(failure)? != GREETING {
         return Err(failure(OUTDATED_CLIENT));
     }
-    let mut response = UploadResponse::Incomplete;
+    let mut response = None;
     while !input.fill_buf().map_err(failure)?.is_empty() {
         let request = read_request(&mut input)?;
-        if let Some(request) = &request {
-            response = receiver.handle(request)?;
+        if let (Some(request), None | Some(UploadResponse::Stored)) = (&request, &response) {
+            response = Some(receiver.handle(request)?);
         }
-        let is_disk_full = matches!(response, UploadResponse::DiskFull(_));
+        let is_disk_full = matches!(response, Some(UploadResponse::DiskFull(_)));
         if request.is_none() || is_disk_full {
+            let response = response.take().unwrap_or(UploadResponse::Incomplete);
             let json = serde_json::to_string(&response).map_err(failure)?;
             writeln!(output, "\n{RESPONSE_PREFIX}{json}")
                 .and_then(|()| output.flush())

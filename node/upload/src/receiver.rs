@@ -3,10 +3,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use baton_api::exit::CommandError;
-use baton_api::upload::{REQUEST_BYTES_MAX, UploadRequest, UploadResponse};
+use baton_api::upload::{
+    ASKS_FOR_BASE, Base64Bytes, REQUEST_BYTES_MAX, UploadRequest, UploadResponse,
+};
 use baton_base::codec;
 use baton_base::id::{ChunkHash, ServiceName};
 use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECES_MAX};
@@ -15,6 +18,8 @@ use baton_host::store::{ChunkFinder, ReleaseFile};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::swarm::{Bitmap, CHUNKS_MAX};
 use baton_mesh::trust::credential::{Credential, Scope};
+use baton_release::header::ReadHeader as _;
+use baton_release::manifest::ManifestEntry;
 use baton_source::ReleaseSource;
 
 use crate::cache::{
@@ -38,6 +43,20 @@ pub struct UploadReceiver {
     pub(crate) data_dir: PathBuf,
     /// Services whose releases supply chunks. A client must not learn what others contain.
     pub(crate) services: Scope<ServiceName>,
+    /// Whether the responses may name a base.
+    takes_patches: bool,
+    /// Spares each patch the search for its base.
+    pub(crate) last_base: Arc<Mutex<Option<OpenBase>>>,
+}
+
+type OpenBase = (ChunkHash, Arc<UploadedChunks>);
+
+/// Files that a client offers.
+struct OfferedFiles {
+    entries: Vec<ManifestEntry>,
+    /// Service of a signed release.
+    service: Option<ServiceName>,
+    missing: Bitmap,
 }
 
 /// The chunks of an upload, in the cache or in the server's releases.
@@ -51,11 +70,17 @@ pub struct UploadedChunks {
 impl UploadReceiver {
     /// Returns the receiver for admins, who upload over ssh.
     pub fn for_admins(data_dir: &Path) -> Result<Self, CommandError> {
-        Ok(Self {
-            cache: UploadCache::open_default()?,
-            data_dir: data_dir.to_owned(),
-            services: Scope::All,
-        })
+        Ok(Self::new(UploadCache::open_default()?, data_dir, Scope::All))
+    }
+
+    pub(crate) fn new(cache: UploadCache, data_dir: &Path, services: Scope<ServiceName>) -> Self {
+        let (data_dir, last_base) = (data_dir.to_owned(), Arc::default());
+        Self { cache, data_dir, services, takes_patches: true, last_base }
+    }
+
+    /// Turns patches off, for responses that may pass through a server of the previous release.
+    pub fn with_patches(self, takes_patches: bool) -> Self {
+        Self { takes_patches, ..self }
     }
 
     /// Returns the receiver for the sources that a key wants built.
@@ -77,7 +102,7 @@ impl UploadReceiver {
         kind: CacheKind,
     ) -> Result<Self, CommandError> {
         let cache = UploadCache::open_for_key(parent, key.key, kind)?;
-        Ok(Self { cache, data_dir: data_dir.to_owned(), services: key.rights.services.clone() })
+        Ok(Self::new(cache, data_dir, key.rights.services.clone()))
     }
 
     pub fn decode_request(bytes: &[u8]) -> Result<UploadRequest, CommandError> {
@@ -99,27 +124,51 @@ impl UploadReceiver {
     fn try_handle(&self, request: &UploadRequest) -> io::Result<UploadResponse> {
         Ok(match request {
             UploadRequest::Begin(pieces) => {
+                let own_pieces =
+                    pieces.strip_suffix(&[ASKS_FOR_BASE]).filter(|_| self.takes_patches);
+                let (asks_for_base, pieces) = (own_pieces.is_some(), own_pieces.unwrap_or(pieces));
                 check_piece_count(pieces.len())?;
                 let is_missing = |piece: &ChunkRef| self.cache.get(piece.hash).is_none();
-                UploadResponse::Missing(to_bitmap(pieces.iter().map(is_missing).collect()))
-            }
-            UploadRequest::Put { lens, encoding, payload } => {
-                let plain_len: usize = lens.iter().map(|len| *len as usize).sum();
-                if lens.len() > PUT_CHUNKS_MAX || plain_len > CHUNK_BYTES_MAX {
-                    return Err(io::Error::other("a request has too many chunks"));
+                let missing = to_bitmap(pieces.iter().map(is_missing).collect());
+                if !asks_for_base {
+                    return Ok(UploadResponse::Missing(missing));
                 }
-                let plain = encoding.decode(payload, plain_len).map_err(io::Error::other)?;
-                let mut rest = &plain[..];
-                self.cache.put(&Vec::from_iter(
-                    lens.iter().filter_map(|len| rest.split_off(..*len as usize)),
-                ))?;
-                UploadResponse::Stored
+                let base = self.base_for_list(pieces, missing.count())?;
+                UploadResponse::MissingWithBase(missing, base)
             }
-            UploadRequest::Offer(pieces) => {
-                match self.read_list(pieces.iter().map(|piece| piece.hash))? {
-                    Some(list) => UploadResponse::Missing(self.check_offer(list)?),
-                    None => UploadResponse::Incomplete,
+            UploadRequest::Put { lens, encoding, payload } => self.put(
+                lens,
+                &encoding.decode(payload, plain_len(lens)?).map_err(io::Error::other)?,
+            )?,
+            UploadRequest::Patch { lens, base, patch } => {
+                let base = self.open_base(*base);
+                match patch.apply(plain_len(lens)?, |index| base.as_ref()?.read_at(index)) {
+                    Ok(plain) => self.put(lens, &plain)?,
+                    Err(_) => UploadResponse::Incomplete,
                 }
+            }
+            UploadRequest::Sign(base, request) => {
+                let Some(base) = self.open_base(*base) else {
+                    return Ok(UploadResponse::Incomplete);
+                };
+                let lens = Vec::from_iter(base.chunks.iter().map(|chunk| chunk.len));
+                let signatures = request.respond(&lens, |index| base.read_at(index));
+                let signatures = signatures
+                    .ok_or_else(|| io::Error::other("a request asks for too many signatures"))?;
+                UploadResponse::Signatures(Base64Bytes::new(&signatures))
+            }
+            UploadRequest::Offer(pieces) | UploadRequest::OfferWithBase(pieces) => {
+                let Some(list) = self.read_list(pieces.iter().map(|piece| piece.hash))? else {
+                    return Ok(UploadResponse::Incomplete);
+                };
+                let OfferedFiles { entries, service, missing } = self.check_offer(list)?;
+                if matches!(request, UploadRequest::Offer(_)) {
+                    return Ok(UploadResponse::Missing(missing));
+                }
+                let base =
+                    self.base_for_files(pieces, (&entries, service.as_ref()), missing.count())?;
+                self.remember_list(pieces)?;
+                UploadResponse::MissingWithBase(missing, base)
             }
             UploadRequest::Finish(pieces) => {
                 match self.read_list(pieces.iter().map(|piece| piece.hash))? {
@@ -134,8 +183,13 @@ impl UploadReceiver {
         })
     }
 
+    fn put(&self, lens: &[u32], mut plain: &[u8]) -> io::Result<UploadResponse> {
+        let chunks = Vec::from_iter(lens.iter().filter_map(|len| plain.split_off(..*len as usize)));
+        self.cache.put(&chunks).map(|()| UploadResponse::Stored)
+    }
+
     /// Joins the chunks of a list. Returns `None` if one of them is missing.
-    fn read_list(
+    pub(crate) fn read_list(
         &self,
         pieces: impl ExactSizeIterator<Item = ChunkHash>,
     ) -> io::Result<Option<Vec<u8>>> {
@@ -153,12 +207,19 @@ impl UploadReceiver {
         Ok(Some(list))
     }
 
-    /// Returns the missing chunks of a list's files, and checks that there is room for them.
-    pub(crate) fn check_offer(&self, list: Vec<u8>) -> io::Result<Bitmap> {
-        let (chunks, unpacked_bytes) = match self.cache.kind {
+    /// Finds the missing chunks of a list's files, and checks that there is room for them.
+    fn check_offer(&self, list: Vec<u8>) -> io::Result<OfferedFiles> {
+        let (chunks, unpacked_bytes, entries, service) = match self.cache.kind {
             // The store checks its own space, and can remove an old release for a new one.
-            CacheKind::ReleasesOfKey => (release_chunks(list)?, 0),
-            _ => self.decode_files(&list).map(|list| (list.chunks(), unpacked_bytes(&list)))?,
+            CacheKind::ReleasesOfKey => {
+                let mut file = ReleaseFile::from_head(list).map_err(io::Error::other)?;
+                let service = file.signed.header().map_err(io::Error::other)?.service;
+                let (manifest, _) = file.read_manifest().map_err(io::Error::other)?;
+                (manifest.unique_chunks().to_vec(), 0, manifest.entries().to_vec(), Some(service))
+            }
+            _ => self
+                .decode_files(&list)
+                .map(|list| (list.chunks(), unpacked_bytes(&list), list.entries, None))?,
         };
         let uploaded = self.find(chunks);
         let missing = uploaded.missing();
@@ -166,10 +227,11 @@ impl UploadReceiver {
         let missing_bytes = disk_bytes(missing_chunks.map(|chunk| chunk.len.into()));
         // Looking for the chunks has marked those that the upload needs as used.
         self.cache.check_quota(self.cache.trim(SystemTime::now())?, missing_bytes)?;
-        self.cache.check_disk_space(missing_bytes + unpacked_bytes).map(|()| missing)
+        self.cache.check_disk_space(missing_bytes + unpacked_bytes)?;
+        Ok(OfferedFiles { entries, service, missing })
     }
 
-    fn decode_files(&self, list: &[u8]) -> io::Result<FileList> {
+    pub(crate) fn decode_files(&self, list: &[u8]) -> io::Result<FileList> {
         let list: FileList = codec::decode_large(list).map_err(io::Error::other)?;
         if self.cache.kind == CacheKind::SourcesOfKey {
             list.check_deploy_key_limits().map_err(|error| io::Error::other(error.message))?;
@@ -181,6 +243,10 @@ impl UploadReceiver {
     pub fn find(&self, chunks: Vec<ChunkRef>) -> UploadedChunks {
         let store = ChunkFinder::new(&self.data_dir, &self.services, &chunks);
         UploadedChunks { cache: self.cache.clone(), store, chunks }
+    }
+
+    pub(crate) fn find_in_cache(&self, chunks: Vec<ChunkRef>) -> UploadedChunks {
+        UploadedChunks { cache: self.cache.clone(), store: ChunkFinder::default(), chunks }
     }
 
     /// Returns the head of the release file that a list holds, or `None` if it is incomplete.
@@ -214,6 +280,10 @@ impl UploadedChunks {
         cached.or_else(|| self.store.read(chunk))
     }
 
+    fn read_at(&self, index: u32) -> Option<Vec<u8>> {
+        self.read(*self.chunks.get(index as usize)?)
+    }
+
     /// Returns the indexes of the chunks that are absent or damaged.
     pub fn missing(&self) -> Bitmap {
         let is_missing =
@@ -226,6 +296,13 @@ impl UploadedChunks {
     pub fn remove_from_cache(&self) {
         self.chunks.iter().for_each(|chunk| self.cache.remove(chunk.hash));
     }
+}
+
+/// Returns the size of the chunks in one request, which bounds what its payload may decode to.
+fn plain_len(lens: &[u32]) -> io::Result<usize> {
+    let plain_len: usize = lens.iter().map(|len| *len as usize).sum();
+    let is_bounded = lens.len() <= PUT_CHUNKS_MAX && plain_len <= CHUNK_BYTES_MAX;
+    is_bounded.then_some(plain_len).ok_or_else(|| io::Error::other("a request has too many chunks"))
 }
 
 fn release_chunks(head: Vec<u8>) -> io::Result<Vec<ChunkRef>> {

@@ -9,9 +9,13 @@ use std::time::{Duration, SystemTime};
 use baton_api::context::{Console, ProgressIndicator, RolloutReporter};
 use baton_api::exit::CommandError;
 use baton_api::upload::{UploadError, UploadRequest, UploadResponse};
+use baton_base::codec;
 use baton_base::id::Sequence;
 use baton_host::store::{PackRequest, Store};
-use baton_mesh::compression::{Encoding, compress};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::chunker::ChunkParams;
+use baton_mesh::compression::{Effort, Encoding, compress};
+use baton_mesh::patch::SignatureRequest;
 use baton_mesh::trust::credential::Scope;
 use baton_release::header::SourceKind;
 use baton_source::ReleaseSource;
@@ -75,6 +79,8 @@ impl UploadTransport for Fixture {
         let response = pipe::exchange(&mut server, &mut responses, requests).await;
         drop(server);
         self.wire_bytes += self.cut_after - thread.join().unwrap();
+        self.wire_bytes +=
+            response.as_ref().map_or(0, |it| serde_json::to_vec(it).unwrap().len() as u64);
         self.exchanges += 1;
         response.map_err(|error| UploadError::Interrupted(CommandError::error(error)))
     }
@@ -93,14 +99,15 @@ impl Fixture {
         blake3::Hasher::new().finalize_xof().fill(&mut noise);
         std::fs::write(site.join("large"), noise).unwrap();
         let cache = UploadCache::open(&root.path().join("cache"), CacheKind::Admins).unwrap();
-        let receiver =
-            UploadReceiver { cache, data_dir: root.path().join("data"), services: Scope::All };
+        let receiver = UploadReceiver::new(cache, &root.path().join("data"), Scope::All);
         Self { root, site, receiver, cut_after: u64::MAX, wire_bytes: 0, exchanges: 0 }
     }
 
     fn read_site(&self) -> Arc<Upload> {
         let source = ReleaseSource::from_local_path(self.site.to_str().unwrap()).unwrap();
-        Arc::new(Upload::from_source(&source).unwrap())
+        let mut upload = Upload::from_source(&source).unwrap();
+        upload.cache_directory = Some(self.root.path().join("client"));
+        Arc::new(upload)
     }
 
     async fn try_send(
@@ -124,6 +131,13 @@ impl Fixture {
         let files = self.receiver.assemble(&[upload.id()]).unwrap();
         let script = "diff -r --no-dereference -x .git -x .env site FILES; cd FILES; test -x none -a ! -e .env -a ! -e .git";
         shell(self.root.path(), &script.replace("FILES", files.path.to_str().unwrap()));
+    }
+
+    /// Changes one byte in each 16 KiB, so that each chunk of the large file is new.
+    fn edit_large_file(&self) {
+        let mut bytes = std::fs::read(self.site.join("large")).unwrap();
+        bytes.iter_mut().step_by(16_384).for_each(|byte| *byte = byte.wrapping_add(1));
+        std::fs::write(self.site.join("large"), bytes).unwrap();
     }
 
     /// Makes a release of the site in the server's store, and returns its directory.
@@ -226,7 +240,7 @@ async fn cache_keeps_recent_chunks_and_deletes_old_ones() {
 #[test]
 fn request_that_decodes_to_more_than_it_declares_stores_nothing() {
     let fixture = Fixture::new();
-    let payload = compress(&vec![0; 64 << 20]).unwrap();
+    let payload = compress(&vec![0; 64 << 20], Effort::Quick).unwrap();
     for lens in [vec![1000], vec![64 << 20], vec![1; 2000]] {
         let request =
             UploadRequest::Put { lens, encoding: Encoding::Zstd, payload: payload.clone() };
@@ -251,4 +265,95 @@ fn quota_of_a_key_counts_what_is_in_its_cache() {
 fn old_laptop_is_told_to_upgrade() {
     let error = pipe::serve(&Fixture::new().receiver, &b"baton upload 1\n"[..], io::sink());
     assert!(error.unwrap_err().message.contains("Upgrade baton on this machine"));
+}
+
+#[tokio::test]
+async fn update_is_a_patch_against_the_cache_or_else_against_signatures() {
+    let mut fixture = Fixture::new();
+    fixture.send().await;
+    shell(fixture.root.path(), "test -z \"$(find client -perm /077)\"");
+    let damage = "for file in client/chunks/*; do echo >>$file; done";
+    for (script, bytes) in [
+        ("true", 0..25_000),
+        ("rm -r client", 100_000..330_000),
+        ("true", 0..25_000),
+        (damage, 100_000..330_000),
+        ("true", 0..25_000),
+    ] {
+        shell(fixture.root.path(), script);
+        fixture.edit_large_file();
+        let stats = fixture.send().await;
+        assert!(bytes.contains(&fixture.wire_bytes), "{script}: {}", fixture.wire_bytes);
+        assert!(
+            stats.missing_bytes >= 4_000_000 && stats.describe("").ends_with("saved by patches)")
+        );
+    }
+}
+
+#[tokio::test]
+async fn unrelated_bytes_cost_only_a_sample_of_signatures() {
+    let (mut fixture, mut noise) = (Fixture::new(), vec![0; 4_000_000]);
+    fixture.send().await;
+    shell(fixture.root.path(), "rm -r client");
+    blake3::Hasher::new().update(b"other").finalize_xof().fill(&mut noise);
+    std::fs::write(fixture.site.join("large"), noise).unwrap();
+    fixture.send().await;
+    assert!(fixture.wire_bytes < 4_030_000, "{}", fixture.wire_bytes);
+}
+
+#[tokio::test]
+async fn base_may_be_a_release_and_its_damage_costs_only_bytes() {
+    let (mut fixture, console) = (Fixture::new(), Warnings::default());
+    let tree = fixture.stage_site("shop");
+    fixture.edit_large_file();
+    fixture.send().await;
+    assert!(fixture.wire_bytes < 350_000, "{}", fixture.wire_bytes);
+
+    // The client has kept the release's bytes, and patches against them.
+    std::fs::copy(tree.join("large"), fixture.site.join("large")).unwrap();
+    fixture.send().await;
+    shell(fixture.root.path(), "rm cache/lists cache/chunks/*");
+    std::fs::write(tree.join("large"), vec![0; 4_000_000]).unwrap();
+    fixture.edit_large_file();
+    let upload = fixture.read_site();
+    assert!(!fixture.try_send(&upload, &console).await.unwrap().has_patches);
+    fixture.assert_unpacks(&upload);
+    assert!(console.0.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn server_of_the_previous_release_gets_no_patches() {
+    let mut fixture = Fixture::new();
+    fixture.send().await;
+    fixture.receiver = fixture.receiver.clone().with_patches(false);
+    fixture.edit_large_file();
+    assert!(!fixture.send().await.has_patches);
+}
+
+#[test]
+fn key_gets_no_signatures_of_a_release_that_it_may_not_read() {
+    let fixture = Fixture::new();
+    let large = std::fs::read(fixture.stage_site("shop").join("large")).unwrap();
+    let first = ChunkRef::from_bytes(ChunkParams::SMALL.cut(&large).next().unwrap());
+    let forged_base = codec::encode(&vec![first]);
+    let gets_signatures = |kind, service: &str| {
+        let cache = UploadCache::open(&fixture.root.path().join("key"), kind).unwrap();
+        cache.put(&[&forged_base]).unwrap();
+        let services = Scope::Only([service.parse().unwrap()].into());
+        let receiver = UploadReceiver::new(cache, &fixture.receiver.data_dir, services);
+        let base = receiver.base_for_files(&[], (&[], Some(&"shop".parse().unwrap())), 1).unwrap();
+        assert!(base.is_none() || service == "shop");
+        let request = SignatureRequest::new(vec![0], 1, 1 << 20);
+        match receiver
+            .handle(&UploadRequest::Sign(ChunkRef::from_bytes(&forged_base).hash, request))
+        {
+            Ok(UploadResponse::Signatures(bytes)) => {
+                bytes.decode().unwrap().iter().any(|byte| *byte != 0)
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(gets_signatures(CacheKind::ReleasesOfKey, "shop"));
+    assert!(!gets_signatures(CacheKind::ReleasesOfKey, "blog"));
+    assert!(!gets_signatures(CacheKind::SourcesOfKey, "shop"));
 }

@@ -44,6 +44,7 @@ pub struct Upload {
     locations: Locations,
     /// Size of all files.
     pub(crate) total_bytes: u64,
+    pub(crate) cache_directory: Option<PathBuf>,
 }
 
 impl Upload {
@@ -104,7 +105,8 @@ impl Upload {
         let pieces = Vec::from_iter(ChunkParams::SMALL.cut(&list).map(ChunkRef::from_bytes));
         let mut piece_offsets = BTreeMap::new();
         piece_offsets.extend(dedup::offsets(&pieces).map(|(offset, piece)| (piece, offset)));
-        Self { list, pieces, piece_offsets, chunks, locations, total_bytes }
+        let cache_directory = crate::sent_chunks::default_directory();
+        Self { list, pieces, piece_offsets, chunks, locations, total_bytes, cache_directory }
     }
 
     /// Returns the hash by which a command that runs over ssh names the upload.

@@ -125,7 +125,7 @@ pub enum Mutant {
     PortionByAnybody,
     /// A server takes portions beyond its quota.
     QuotaIgnored,
-    /// A server makes patches of a release that it has not seeded.
+    /// A server makes patches of a release that it still fetches.
     PatchByAnybody,
     /// An operator command takes effect without the signature of an operator.
     OrderByAnybody,

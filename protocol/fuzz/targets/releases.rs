@@ -1,5 +1,5 @@
-//! Fuzzes the decoders for the headers, manifests and chunks that a member sends, and for
-//! unauthenticated agent-check requests.
+//! Fuzzes the decoders for the headers, manifests and chunks that a member sends, for the patches and
+//! signatures of an upload, and for unauthenticated agent-check requests.
 
 #![no_main]
 
@@ -11,7 +11,7 @@ mod check_request;
 use baton_base::codec;
 use baton_base::id::{GroupName, MeshId};
 use baton_mesh::compression;
-use baton_mesh::patch::Patch;
+use baton_mesh::patch::{Patch, RangePatch, SignatureIndex, SignatureRequest};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
@@ -38,8 +38,28 @@ fuzz_target!(|data: &[u8]| {
         let plain = patch.apply(data, 64 * 1024);
         assert!(plain.is_err() || plain.is_ok_and(|plain| plain.len() == 64 * 1024));
     }
+    if let Ok(patch) = codec::decode_large::<RangePatch>(data) {
+        let plain = patch.apply(data.len(), |_| Some(data.to_vec()));
+        assert!(plain.is_err() || plain.is_ok_and(|plain| plain.len() == data.len()));
+    }
+    let lens = [data.len() as u32, 300];
+    if let Ok(request) = codec::decode_large::<SignatureRequest>(data) {
+        let signatures = request.respond(&lens, |_| Some(data.to_vec()));
+        assert!(signatures.is_none_or(|signatures| signatures.len() <= data.len() + 300));
+    }
+    // The response is either the right one for these bytes, or any.
+    let request = SignatureRequest::new(vec![0], data.len() as u64, 1 << 20);
+    let right_response = request.respond(&lens, |_| Some(data.to_vec())).unwrap();
+    for response in [&right_response[..], data] {
+        let (mut sources, mut dictionary) = Default::default();
+        SignatureIndex::new(&request, &lens, response).add_sources(data, &mut sources, &mut dictionary);
+        if let Some((patch, _)) = RangePatch::make(sources, &dictionary, data, compression::Effort::Quick) {
+            let plain = patch.apply(data.len(), |_| Some(data.to_vec()));
+            assert!(plain.as_deref() == Ok(data) || (plain.is_err() && response == data));
+        }
+    }
     // Random input rarely is a zstd frame, so valid frames with one changed byte are decoded too.
-    if let (Some(mut compressed), [offset, bits, ..]) = (compression::compress(data), data) {
+    if let (Some(mut compressed), [offset, bits, ..]) = (compression::compress(data, compression::Effort::Quick), data) {
         assert_eq!(compression::decompress(&compressed, data.len()).as_deref(), Ok(data));
         let offset = usize::from(*offset) % compressed.len();
         compressed[offset] ^= bits;

@@ -246,10 +246,10 @@ impl Node {
                 agent::Output::Want(wanted_object) => {
                     // An earlier request for the object may be based on another state, so it is
                     // dropped first.
-                    let (object, is_origin) = (wanted_object.object, wanted_object.is_origin);
+                    let object = wanted_object.object;
                     self.swarm.handle(now, swarm::Input::Forget { object });
                     self.swarm.handle(now, swarm::Input::Want(wanted_object));
-                    if is_origin && let Some(base) = self.patch_base(object.release) {
+                    for base in self.patch_bases(object.release) {
                         self.swarm.handle(now, swarm::Input::PatchBase { object, base });
                     }
                 }

@@ -6,7 +6,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod corpus;
 mod measurement;
 mod testbed;
 mod tools;

@@ -3,9 +3,9 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use baton_tests::corpus::{Artifact, CORPUS, JAR, LAYER, NODE_MODULES, VENV};
 use baton_tests::shaped_network::HostLink;
 
-use crate::corpus::{Artifact, CORPUS, JAR, LAYER, NODE_MODULES, VENV};
 use crate::tools::TransferTool::{
     self, Aria2, Aria2WithArchive, Rsync, RsyncCompressed, RsyncOverSsh,
 };

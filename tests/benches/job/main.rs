@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod artifacts;
 mod daily;
 mod files;
 mod growth;
@@ -39,6 +40,8 @@ enum Benchmark {
     Rolling(rolling::RollingOptions),
     /// An update of many small files, or of a large one, until they are in service, beside rsync.
     Files(files::FilesOptions),
+    /// The bytes that real artifacts take from a laptop or a CI runner, beside rsync.
+    Artifacts(artifacts::ArtifactsOptions),
     /// An upload from a distant CI runner, as sources and as finished files.
     Upload,
     /// The latency of a service while its server receives a release.
@@ -54,6 +57,7 @@ fn main() {
         Benchmark::Rolling(options) => rolling::compare(&options, runs, alone),
         Benchmark::Files(options) => files::compare(&options, runs, alone),
         Benchmark::Growth(options) => growth::compare(&options, runs),
+        Benchmark::Artifacts(options) => artifacts::compare(&options),
         Benchmark::Upload => upload::compare(runs),
         Benchmark::Latency => latency::measure(runs),
     }

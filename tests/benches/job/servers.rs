@@ -120,20 +120,18 @@ impl Interface {
         lab.allow_ssh(self.source());
     }
 
-    /// Returns the beginning of a command line that may deploy `service` to the group `web`.
-    pub fn command(self, lab: &Lab, service: &str) -> String {
+    /// Returns the beginning of a command line that may deploy to a group, whose service has the same name.
+    pub fn command(self, lab: &Lab, group: &str) -> String {
         match self {
             Self::Local => "baton".to_owned(),
             Self::Ssh => "baton --ssh root@web1".to_owned(),
             Self::Remote => {
-                lab["web1"].output(
-                    "baton config set remote_listen 0.0.0.0:7402 && systemctl restart baton",
-                );
+                lab["web1"].output("grep -q ^remote_listen /etc/baton/node.toml || { baton config set remote_listen 0.0.0.0:7402 && systemctl restart baton; }");
                 let key = lab["web1"].output(&format!(
-                    "baton key new ci-{service} --service {service} --deploy web"
+                    "baton key new ci-{group} --service {group} --deploy {group}"
                 ));
-                lab[LAPTOP].put_file("/root/key", key);
-                "BATON_KEY=$(cat key) baton --remote web1:7402".to_owned()
+                lab[LAPTOP].put_file(&format!("/root/key-{group}"), key);
+                format!("BATON_KEY=$(cat key-{group}) baton --remote web1:7402")
             }
         }
     }

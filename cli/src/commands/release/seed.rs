@@ -83,7 +83,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             } else if let Some(laptop) = &globals.laptop {
                 let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
                 let (source, mut server) = (
-                    files.for_upload(&context, version.as_ref(), takes_plain).await?,
+                    files
+                        .for_upload(
+                            &context,
+                            version.as_ref(),
+                            takes_plain,
+                            laptop.server_architecture(&group, service.as_ref()),
+                        )
+                        .await?,
                     laptop.connect()?,
                 );
                 let other_servers = laptop.other_publishers(&server);
@@ -96,7 +103,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 let Ok(name) = name else { return false };
                 plain::is_taken_by(&context, &name).await
             };
-            let source = files.fetch(&context, None, takes_plain).await?;
+            let architecture = async {
+                let name =
+                    group.clone().resolve_for(&context.client, service.as_ref()).await.ok()?;
+                plan::server_architecture(&context, &name).await
+            };
+            let source = files.fetch(&context, None, takes_plain, architecture).await?;
             source.check(&context, version.as_ref())?;
             source.without_ignored(&context)?
         }

@@ -66,6 +66,10 @@ steps:
         BATON_ROLLBACK: << parameters.rollback >>
         BATON_OUTPUT: /tmp/baton-<< parameters.group >>.env
       command: <<include(scripts/announce.sh)>>
+  # The last upload makes the next one a patch.
+  - restore_cache:
+      keys:
+        - baton-<< parameters.group >>-
   - run:
       name: Deploy to << parameters.group >>
       # The timeout of baton ends the wait.
@@ -84,6 +88,10 @@ steps:
         BATON_SHA256: << parameters.sha256 >>
         BATON_OUTPUT: /tmp/baton-<< parameters.group >>.env
       command: <<include(scripts/deploy.sh)>>
+  - save_cache:
+      key: baton-<< parameters.group >>-{{ epoch }}
+      paths:
+        - ~/.cache/baton/uploads
   - run:
       name: Report the result to CircleCI
       when: always

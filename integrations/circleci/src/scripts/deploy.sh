@@ -18,6 +18,7 @@
 #   BATON_PROGRAM    version of baton to download, such as 0.8.0, or path or URL of the program, if it is not installed
 #   BATON_SHA256     SHA-256 checksum of that program, or of the .tar.gz of that version [default: as the release lists it]
 #   BATON_RELEASES   address of baton's releases, from which a version is downloaded
+#   BATON_CACHE      directory for the last upload, if the CI system can keep one only in the checkout [default: below ~/.cache]
 #   BATON_OUTPUT     file to which the result is appended, as lines of the form NAME=VALUE
 #   BATON_SUMMARY    file to which a summary in Markdown is appended
 #
@@ -41,6 +42,15 @@ rollout=
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' HUP INT TERM
+
+# In the checkout, the cache would become a part of the release.
+if [ -n "${BATON_CACHE:-}" ]; then
+  mkdir -p "$BATON_CACHE"
+  cache=$(cd "$BATON_CACHE" && pwd)
+  export XDG_CACHE_HOME="$work/cache"
+  mv "$cache" "$XDG_CACHE_HOME"
+  trap 'mv "$XDG_CACHE_HOME" "$cache" || :; rm -rf "$work"' EXIT
+fi
 
 # Prints a field of baton's answer, which is one line of JSON. The fields that are read here come before all nested ones.
 field() {

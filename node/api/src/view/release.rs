@@ -123,6 +123,18 @@ pub struct SeedResult {
     pub registered: bool,
     /// Why the release is not registered.
     pub obstacle: Option<String>,
+    /// Path of a `tar.gz` in the release that shares almost nothing with that of the release before.
+    pub recompressed_archive: Option<String>,
+}
+
+impl SeedResult {
+    /// Returns a line about how to make the next update smaller, if there is a way.
+    pub fn hint(&self) -> Option<String> {
+        self.recompressed_archive.as_ref().map(|path| format!(
+            "{} travels whole, because it is compressed as one stream. For smaller updates, deploy its files unpacked, or compress it with gzip --rsyncable",
+            path.escape_debug()
+        ))
+    }
 }
 
 /// Directory that is being made into a release on this node.

@@ -92,6 +92,9 @@ struct BuilderClient<'a> {
 }
 
 impl UploadTransport for BuilderClient<'_> {
+    /// With its signature, a request must fit into one message between servers.
+    const MESSAGE_BYTES_MAX: usize = 512 * 1024;
+
     async fn exchange(
         &mut self,
         requests: mpsc::Receiver<Vec<u8>>,

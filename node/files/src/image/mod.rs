@@ -27,6 +27,9 @@ pub const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Engines reject images with more layers.
 pub const LAYERS_MAX: usize = 256;
 
+/// Number of the newest images of a service whose layers an update may use.
+const COMPARED_IMAGES_MAX: usize = 16;
+
 /// Returns the `image.tar` in a source directory, if there is one. A symlink is ignored, because it
 /// could point anywhere.
 pub fn find_archive(source: &Path) -> Option<PathBuf> {
@@ -123,19 +126,60 @@ pub fn parse_release_id(image_name: &str) -> Option<ReleaseId> {
 
 /// Loads the image of a release, unless the engine has it.
 pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Result<(), String> {
-    let (name, tree) = (name.to_string(), tree.to_owned());
+    let name = name.to_string();
     if engine.query(&["image", "inspect", "--format={{.Id}}", &name]).await.is_ok() {
         return Ok(());
     }
-    tracing::info!(%engine, image = name, "loading an image");
+    let present_layers = count_present_layers(engine, &name, tree).await.unwrap_or(0);
+    tracing::info!(%engine, image = name, present_layers, "loading an image");
+    if present_layers > 0 {
+        // This fails with containerd's image store, and if the other image has gone meanwhile.
+        match load_layers(engine, &name, tree, present_layers).await {
+            Ok(()) => return Ok(()),
+            Err(reason) => tracing::info!(reason, "the engine needs all layers"),
+        }
+    }
+    load_layers(engine, &name, tree, 0).await
+}
+
+/// Returns how many of the lowest layers Docker has in another image of the same service. podman needs all layers.
+async fn count_present_layers(engine: ContainerEngine, name: &str, tree: &Path) -> Option<usize> {
+    let (repository, _) = name.split_once(':').filter(|_| engine == ContainerEngine::Docker)?;
+    let file = BufReader::new(File::open(config_file(tree)).ok()?).take(JSON_BYTES_MAX);
+    let config: serde_json::Value = serde_json::from_reader(file).ok()?;
+    let layers = config.pointer("/rootfs/diff_ids")?.as_array()?;
+    let ids = engine
+        .query(&["images", "--quiet", repository])
+        .await
+        .ok()
+        .filter(|ids| !ids.is_empty())?;
+    let arguments = ["image", "inspect", "--format={{join .RootFS.Layers \" \"}}"].into_iter();
+    let images = engine
+        .query(&Vec::from_iter(arguments.chain(ids.lines().take(COMPARED_IMAGES_MAX))))
+        .await
+        .ok()?;
+    images
+        .lines()
+        .map(|image| image.split(' ').zip(layers).take_while(|(old, new)| new == old).count())
+        .max()
+}
+
+/// Loads an image without its lowest `skipped_layers`.
+async fn load_layers(
+    engine: ContainerEngine,
+    name: &str,
+    tree: &Path,
+    skipped_layers: usize,
+) -> Result<(), String> {
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
-    let tag = name.clone();
-    let write_task =
-        tokio::task::spawn_blocking(move || write_archive(&tag, &tree, &mut BufWriter::new(pipe)));
+    let (tag, tree) = (name.to_owned(), tree.to_owned());
+    let write_task = tokio::task::spawn_blocking(move || {
+        write_archive(&tag, &tree, skipped_layers, &mut BufWriter::new(pipe))
+    });
     let load_result = engine.load(archive.into()).await;
     if load_result.is_err() {
         // An image that was not unpacked has its name already, and would count as loaded next time.
-        let _ = engine.query(&["image", "rm", &name]).await;
+        let _ = engine.query(&["image", "rm", name]).await;
     }
     match write_task.await {
         Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -147,7 +191,12 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
 
 /// Writes an archive in the format of `docker save`. The manifest is generated here and never taken
 /// from the release, which could otherwise overwrite any image on the host.
-fn write_archive(name: &str, tree: &Path, writer: &mut impl Write) -> io::Result<()> {
+fn write_archive(
+    name: &str,
+    tree: &Path,
+    skipped_layers: usize,
+    writer: &mut impl Write,
+) -> io::Result<()> {
     let mut layers = Vec::new();
     for [headers, contents] in (0..LAYERS_MAX)
         .map(|number| layer_files(tree, number))
@@ -158,9 +207,11 @@ fn write_archive(name: &str, tree: &Path, writer: &mut impl Write) -> io::Result
             format!("{}.tar", layers.len()),
             headers.metadata()?.len() + contents.metadata()?.len(),
         );
-        append(writer, &path, size, |writer| {
-            layer::join(&mut BufReader::new(headers), &mut BufReader::new(contents), writer)
-        })?;
+        if layers.len() >= skipped_layers {
+            append(writer, &path, size, |writer| {
+                layer::join(&mut BufReader::new(headers), &mut BufReader::new(contents), writer)
+            })?;
+        }
         layers.push(path);
     }
     failpoint::reach(Failpoint::HalfLoaded);

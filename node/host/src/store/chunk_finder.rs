@@ -11,11 +11,12 @@ use baton_base::id::{ChunkHash, ServiceName};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::trust::credential::Scope;
 use baton_release::dedup::{self, ChunkLocation};
+use baton_release::manifest::Manifest;
 
 use super::file_cache::FileCache;
 use super::layout::{Layout, TREE};
 use super::tree::Tree;
-use super::{read_manifest, scan_staged};
+use super::{StagedRelease, read_manifest, scan_staged};
 
 /// Number of releases that are searched, because reading a large manifest takes a while.
 const RELEASES_MAX: usize = 16;
@@ -32,12 +33,7 @@ impl ChunkFinder {
     /// each service. A release that cannot be read only makes the upload larger, so it is skipped.
     pub fn new(data_dir: &Path, services: &Scope<ServiceName>, wanted: &[ChunkRef]) -> Self {
         let layout = Layout { root: data_dir.to_owned() };
-        let mut releases = Vec::from_iter(scan_staged(&layout).unwrap_or_default().into_values());
-        releases.retain(|release| services.contains(&release.service));
-        releases.sort_by_key(|release| Reverse(release.sequence));
-        let mut seen_services = BTreeSet::new();
-        let (newest, older): (Vec<_>, Vec<_>) =
-            releases.iter().partition(|release| seen_services.insert(&release.service));
+        let (newest, older) = newest_and_older(&layout, services);
         let mut missing = wanted.iter().map(|chunk| chunk.hash).zip(0..).collect_map();
         let mut finder = Self::default();
         for release in newest.into_iter().chain(older).take(RELEASES_MAX) {
@@ -61,4 +57,26 @@ impl ChunkFinder {
         let (tree, location) = self.locations.get(&chunk.hash)?;
         tree.read(&self.files, *location, chunk).ok().flatten()
     }
+}
+
+/// Returns the newest release of each of the `services`, and their other releases. Each list begins with its newest.
+fn newest_and_older(
+    layout: &Layout,
+    services: &Scope<ServiceName>,
+) -> (Vec<StagedRelease>, Vec<StagedRelease>) {
+    let mut releases = Vec::from_iter(scan_staged(layout).unwrap_or_default().into_values());
+    releases.retain(|release| services.contains(&release.service));
+    releases.sort_by_key(|release| Reverse(release.sequence));
+    let mut seen_services = BTreeSet::new();
+    releases.into_iter().partition(|release| seen_services.insert(release.service.clone()))
+}
+
+/// Reads the manifest of each service's newest release.
+pub fn newest_manifests(
+    data_dir: &Path,
+    services: &Scope<ServiceName>,
+) -> impl Iterator<Item = Manifest> + use<> {
+    let layout = Layout { root: data_dir.to_owned() };
+    let releases = newest_and_older(&layout, services).0.into_iter().take(RELEASES_MAX);
+    releases.filter_map(move |it| read_manifest(&layout.release(&it.service, it.id), it.id).ok())
 }

@@ -20,6 +20,7 @@
 //! - [`copy_release`]: copy a release's files out of the store
 //! - [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
+mod archives;
 mod assets;
 mod check;
 mod chunk_finder;
@@ -63,7 +64,7 @@ use baton_release::header::Header;
 use baton_release::manifest::Manifest;
 use rustix::fs::{FlockOperation, flock};
 
-pub use chunk_finder::ChunkFinder;
+pub use chunk_finder::{ChunkFinder, newest_manifests};
 pub use copy::{copy_release, link_release};
 pub use current::release_of_tree;
 pub use current::sibling_tree;

@@ -168,6 +168,9 @@ impl RunningContainer {
             &field_text(&self.inspected.container, "/Image"),
             Some(self.config.engine),
             files.path(),
+            async {
+                baton_service::requirements::missing::supported_architectures().into_iter().next()
+            },
         )
         .await?;
         Ok(files)

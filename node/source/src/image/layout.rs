@@ -1,6 +1,7 @@
-//! Reads a directory with one image, in the layout of `docker save` or of the OCI image
+//! Finds the image to release in a directory, in the layout of `docker save` or of the OCI image
 //! specification.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{BufReader, Read as _};
 use std::path::{Path, PathBuf};
@@ -11,15 +12,16 @@ use serde::de::DeserializeOwned;
 use crate::checksum::Checksum;
 use baton_files::image::{JSON_BYTES_MAX, LAYERS_MAX};
 
-/// Limit on nested indexes above a manifest. `docker buildx` writes two.
-const DEPTH_MAX: usize = 4;
+/// Limit on the indexes and manifests that are read. An image has one manifest for each platform.
+const DOCUMENTS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct ImageLayout {
     pub(super) config: PathBuf,
     /// Lowest layer first, each with the digest of its uncompressed content.
     pub(super) layers: Vec<(PathBuf, Checksum)>,
-    pub(super) tag: Option<String>,
+    pub(super) tags: Vec<String>,
+    architecture: String,
 }
 
 /// Entry in the `manifest.json` of `docker save`.
@@ -58,6 +60,8 @@ struct Annotations {
 
 #[derive(Deserialize)]
 struct Config {
+    #[serde(default)]
+    architecture: String,
     rootfs: RootFs,
 }
 
@@ -73,19 +77,84 @@ impl Descriptor {
 }
 
 impl ImageLayout {
-    pub(super) fn read(directory: &Path) -> Result<Self, String> {
-        let directory = &directory.canonicalize().map_err(|error| error.to_string())?;
-        let save_manifest = match contained_file(directory, "manifest.json") {
-            Ok(manifest) => single_image(read_json(&manifest)?)?,
-            Err(_) if directory.join("index.json").exists() => follow_index(directory)?,
-            Err(_) => {
-                return Err(
-                    "is no image. Write one with docker save, not with docker export".to_owned()
-                );
+    /// Returns the only image, however many tags it has. Of several platforms, it takes that of `server_architecture`,
+    /// which is awaited only then.
+    pub(super) async fn select(
+        directory: &Path,
+        server_architecture: impl Future<Output = Option<String>>,
+    ) -> Result<Self, String> {
+        let mut images = Self::read_all(directory)?;
+        let architectures =
+            BTreeSet::from_iter(images.iter().map(|it| it.architecture.escape_debug().to_string()));
+        if architectures.len() > 1 {
+            let platforms =
+                format!("holds images for {}", Vec::from_iter(architectures).join(", "));
+            let Some(wanted) = server_architecture.await else {
+                return Err(format!(
+                    "{platforms}, and baton knows no single CPU of the servers. Save only the image for their platform"
+                ));
+            };
+            images.retain(|image| image.architecture == wanted);
+            if images.is_empty() {
+                return Err(format!(
+                    "{platforms}, and the servers' CPU is {wanted}. Build it with --platform linux/{wanted}"
+                ));
             }
+        }
+        let count_error = |images: Vec<Self>| {
+            format!("holds {} images. Save only one: name its tag, as in shop:latest", images.len())
         };
+        <[Self; 1]>::try_from(images).map(|[image]| image).map_err(count_error)
+    }
+
+    /// Returns each image once. `docker save` lists only its own platform in `manifest.json`, and all in the index.
+    fn read_all(directory: &Path) -> Result<Vec<Self>, String> {
+        let directory = &directory.canonicalize().map_err(|error| error.to_string())?;
+        let (saved, has_index) = (
+            contained_file(directory, "manifest.json").ok(),
+            directory.join("index.json").exists(),
+        );
+        if saved.is_none() && !has_index {
+            return Err(
+                "is no image. Write one with docker save, not with docker export".to_owned()
+            );
+        }
+        let saved: Vec<SaveManifest> = saved.map_or(Ok(Vec::new()), |path| read_json(&path))?;
+        let mut images = saved
+            .iter()
+            .take(DOCUMENTS_MAX)
+            .map(|it| Self::new(directory, it))
+            .collect::<Result<Vec<_>, _>>()?;
+        // An index also names platforms that were never pulled, and so have no files.
+        let (indexed, errors): (Vec<_>, Vec<_>) = has_index
+            .then(|| follow_index(directory))
+            .into_iter()
+            .flatten()
+            .partition(Result::is_ok);
+        images.extend(indexed.into_iter().flatten());
+        if images.is_empty() {
+            return Err(errors
+                .into_iter()
+                .find_map(Result::err)
+                .unwrap_or_else(|| "its index leads to no image".to_owned()));
+        }
+        let mut distinct = BTreeMap::<String, Self>::new();
+        for image in images {
+            let (id, tags) = (
+                Checksum::of_file(&image.config).map_err(|error| error.to_string())?,
+                image.tags.clone(),
+            );
+            distinct
+                .entry(id.to_string())
+                .and_modify(|first| first.tags.extend(tags))
+                .or_insert(image);
+        }
+        Ok(distinct.into_values().collect())
+    }
+
+    fn new(directory: &Path, save_manifest: &SaveManifest) -> Result<Self, String> {
         let config = contained_file(directory, &save_manifest.config)?;
-        let digests = read_json::<Config>(&config)?.rootfs.diff_ids;
+        let Config { architecture, rootfs: RootFs { diff_ids: digests } } = read_json(&config)?;
         if digests.len() != save_manifest.layers.len() || digests.len() > LAYERS_MAX {
             return Err(format!(
                 "has {} layers, and its configuration names {}",
@@ -98,48 +167,47 @@ impl ImageLayout {
             .iter()
             .zip(digests)
             .map(|(path, digest)| Ok((contained_file(directory, path)?, digest.parse()?)));
-        let tag = save_manifest.repo_tags.iter().flatten().find_map(|name| name.rsplit(':').next());
-        Ok(Self {
-            config,
-            layers: layers.collect::<Result<_, String>>()?,
-            tag: tag.map(str::to_owned),
-        })
+        let tags =
+            save_manifest.repo_tags.iter().flatten().filter_map(|name| name.rsplit(':').next());
+        let layers = layers.collect::<Result<_, String>>()?;
+        Ok(Self { config, layers, tags: tags.map(str::to_owned).collect(), architecture })
     }
 }
 
-fn follow_index(directory: &Path) -> Result<SaveManifest, String> {
-    let (mut path, mut names) = ("index.json".to_owned(), Vec::new());
-    for _ in 0..=DEPTH_MAX {
-        match read_json(&contained_file(directory, &path)?)? {
-            OciDocument::Manifest { config, layers } => {
-                return Ok(SaveManifest {
-                    config: config.path(),
-                    layers: layers.iter().map(Descriptor::path).collect(),
-                    repo_tags: Some(names),
-                });
+/// Returns the images below `index.json`, and an error for each entry that leads to none.
+fn follow_index(directory: &Path) -> Vec<Result<ImageLayout, String>> {
+    let (mut pending, mut images) =
+        (VecDeque::from([("index.json".to_owned(), Vec::new())]), Vec::new());
+    for _ in 0..DOCUMENTS_MAX {
+        let Some((path, names)) = pending.pop_front() else { break };
+        match contained_file(directory, &path).and_then(|file| read_json(&file)) {
+            Ok(OciDocument::Manifest { config, layers }) => {
+                let layers = layers.iter().map(Descriptor::path).collect();
+                images.push(ImageLayout::new(
+                    directory,
+                    &SaveManifest { config: config.path(), layers, repo_tags: Some(names) },
+                ));
             }
-            OciDocument::Index { mut manifests } => {
+            Ok(OciDocument::Index { manifests }) => {
                 // Skip attestations, whose OS is "unknown".
-                manifests.retain(|descriptor| {
-                    descriptor.platform.as_ref().is_none_or(|platform| platform.os == "linux")
+                let linux = manifests.into_iter().filter(|it| {
+                    it.platform.as_ref().is_none_or(|platform| platform.os == "linux")
                 });
-                let descriptor = single_image(manifests)?;
-                path = descriptor.path();
-                names.extend(descriptor.annotations.and_then(|it| it.name));
+                pending.extend(linux.take(DOCUMENTS_MAX).map(|descriptor| {
+                    (
+                        descriptor.path(),
+                        names
+                            .iter()
+                            .cloned()
+                            .chain(descriptor.annotations.and_then(|it| it.name))
+                            .collect(),
+                    )
+                }));
             }
+            Err(error) => images.push(Err(error)),
         }
     }
-    Err("its index leads to no image".to_owned())
-}
-
-fn single_image<T>(images: Vec<T>) -> Result<T, String> {
-    let count_error = |all_images: Vec<T>| {
-        format!(
-            "holds {} images. Save only one: name its tag, as in shop:latest, and build it only for the platform of the servers",
-            all_images.len()
-        )
-    };
-    <[T; 1]>::try_from(images).map(|[image]| image).map_err(count_error)
+    images
 }
 
 /// Resolves `name` to a file inside `directory`. An untrusted archive could name any file on this
@@ -166,12 +234,19 @@ mod tests {
     use super::*;
 
     fn read(files: &[(&str, &str)]) -> Result<ImageLayout, String> {
+        select(files, None)
+    }
+
+    fn select(files: &[(&str, &str)], architecture: Option<&str>) -> Result<ImageLayout, String> {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("blobs")).unwrap();
         files
             .iter()
             .for_each(|(name, text)| std::fs::write(directory.path().join(name), text).unwrap());
-        ImageLayout::read(directory.path())
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(ImageLayout::select(directory.path(), async {
+            architecture.map(str::to_owned)
+        }))
     }
 
     #[test]
@@ -188,7 +263,35 @@ mod tests {
             ("blobs/b", r#"{"config":{"digest":"c"},"layers":[]}"#),
             ("blobs/c", r#"{"rootfs":{"diff_ids":[]}}"#),
         ]);
-        assert_eq!(layout.unwrap().tag.unwrap(), "v2");
+        assert_eq!(layout.unwrap().tags, ["v2"]);
+    }
+
+    #[test]
+    fn tags_and_platforms_of_one_image_are_no_second_image() {
+        let named = |name| {
+            format!(
+                r#"{{"digest":"all","annotations":{{"org.opencontainers.image.ref.name":"{name}"}}}}"#
+            )
+        };
+        let index = format!(r#"{{"manifests":[{},{}]}}"#, named("latest"), named("v1"));
+        let files = [
+            ("manifest.json", r#"[{"Config":"blobs/arm","Layers":[],"RepoTags":["shop:latest"]}]"#),
+            ("index.json", &index),
+            (
+                "blobs/all",
+                r#"{"manifests":[{"digest":"a"},{"digest":"never-pulled"},{"digest":"b"}]}"#,
+            ),
+            ("blobs/a", r#"{"config":{"digest":"arm"},"layers":[]}"#),
+            ("blobs/b", r#"{"config":{"digest":"amd"},"layers":[]}"#),
+            ("blobs/arm", r#"{"architecture":"arm64","rootfs":{"diff_ids":[]}}"#),
+            ("blobs/amd", r#"{"architecture":"amd64","rootfs":{"diff_ids":[]}}"#),
+        ];
+        let image = select(&files, Some("amd64")).unwrap();
+        assert!(image.config.ends_with("amd") && image.tags == ["latest", "v1"], "{image:?}");
+        assert!(select(&files, Some("arm64")).unwrap().config.ends_with("arm"));
+        assert!(select(&files, Some("riscv64")).unwrap_err().ends_with("--platform linux/riscv64"));
+        assert!(read(&files).unwrap_err().starts_with("holds images for amd64, arm64, and"));
+        assert!(read(&files[..6]).unwrap().config.ends_with("arm"));
     }
 
     #[test]

@@ -90,18 +90,20 @@ pub async fn inspect(
 }
 
 /// Writes an image into the release directory `tree`. Returns the default version: the image's tag,
-/// or else its ID.
+/// or else its ID. `server_architecture` is awaited only for an image with several platforms.
 pub async fn add_to_release(
     image: &str,
     engine: Option<ContainerEngine>,
     tree: &Path,
+    server_architecture: impl Future<Output = Option<String>>,
 ) -> Result<Version, CommandError> {
     let scratch = temporary_directory()?;
-    let layout = ImageLayout::read(&unpack_image(image, engine, scratch.path()).await?);
+    let directory = unpack_image(image, engine, scratch.path()).await?;
+    let layout = ImageLayout::select(&directory, server_architecture).await;
     let layout = layout.map_err(|reason| CommandError::refused(format!("{image}: {reason}")))?;
     let id = write(&layout, tree, scratch.path())
         .map_err(|error| CommandError::error(format!("{image}: {error}")))?;
-    let tag = layout.tag.filter(|tag| tag != "latest").and_then(|tag| tag.parse().ok());
+    let tag = layout.tags.iter().filter(|tag| *tag != "latest").find_map(|tag| tag.parse().ok());
     tag.map_or_else(|| format!("{:.12}", id.to_string()).parse().map_err(CommandError::error), Ok)
 }
 
@@ -120,10 +122,19 @@ async fn unpack_image(
     let archive = if path.is_file() {
         path.canonicalize().map_err(CommandError::error)? // for tar, a name with a colon is on another host
     } else {
-        inspect(engine, "image", image)
-            .await?
-            .0
-            .save(image, &saved_archive)
+        let (engine, description) = inspect(engine, "image", image).await?;
+        // For a name without a tag, `docker save` would write all tags.
+        let latest = format!("{image}:latest");
+        let mut tags = description
+            .get("RepoTags")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        let is_untagged =
+            tags.any(|tag| tag.ends_with(&latest) || latest.ends_with(&format!("/{tag}")));
+        engine
+            .save(if is_untagged { &latest } else { image }, &saved_archive)
             .await
             .map_err(CommandError::error)?;
         saved_archive.clone()

@@ -213,7 +213,10 @@ impl Update {
                     self.inputs.push_back((1 - node, Input::Message { from: id(node), message }))
                 }
                 Output::Transfer(TransferCommand::Upload { to, object, chunks, policy }) => {
-                    let frame = self.nodes[node].frames.build(object, chunks, policy).unwrap();
+                    let frame = self.nodes[node]
+                        .frames
+                        .build(object, chunks, policy, baton_mesh::compression::Effort::Quick)
+                        .unwrap();
                     let uploaded = TransferEvent::Uploaded {
                         to,
                         object,

@@ -132,6 +132,9 @@ pub(crate) async fn build_plan(
         || facts.local_settings().any(|(_, server)| server.has_plain_directory);
     plan.plain_service = facts.plain_service.clone().filter(|_| has_directory);
     plan.activates = facts.local_settings().any(|(_, server)| server.checks_files);
+    let mut architectures = facts.servers.values().filter_map(|it| it.architectures.first());
+    plan.architecture =
+        architectures.next().filter(|first| architectures.all(|it| it == *first)).cloned();
     let problems = checks::run(&facts);
     let passed = registered.filter(|_| !problems.iter().any(Problem::stops_command));
     node.passed_plan.send_replace(passed.map(|release| (group, release, Instant::now())));

@@ -74,7 +74,14 @@ pub(crate) async fn try_seed_and_register(
         Err(OperationError::NoQuorum(reason)) => Some(format!("no quorum: {reason}")),
         Err(other) => return Ok(Err(other.into())),
     };
+    let (store, id) = (node.store(), seeded.header.id());
+    let recompressed_archive =
+        tokio::task::spawn_blocking(move || store.recompressed_archive(id)).await;
     Ok(Ok(Json(view::SeedResult {
+        recompressed_archive: recompressed_archive
+            .ok()
+            .flatten()
+            .filter(|_| !seeded.already_staged),
         release: seeded.header.id().to_string(),
         service: header.service.to_string(),
         version: header.version.to_string(),

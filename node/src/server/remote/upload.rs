@@ -50,7 +50,10 @@ async fn handle_request(
     message: Vec<u8>,
 ) -> Result<UploadResponse, ApiError> {
     let request = UploadReceiver::decode_request(&message)?;
-    if let UploadRequest::Offer(pieces) | UploadRequest::Finish(pieces) = &request {
+    if let UploadRequest::Offer(pieces)
+    | UploadRequest::OfferWithBase(pieces)
+    | UploadRequest::Finish(pieces) = &request
+    {
         let (reader, pieces) = (Arc::clone(&receiver), pieces.clone());
         let Some(head) = run_blocking(move || reader.release_head(&pieces)).await?? else {
             return Ok(UploadResponse::Incomplete);

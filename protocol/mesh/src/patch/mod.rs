@@ -4,16 +4,18 @@
 //! A patch covers the chunks of one upload. So it needs little memory however large its file is,
 //! and its receiver verifies the result against the manifest at once, as for any other chunks.
 
+mod ranges;
+mod signatures;
 mod similarity;
-
-use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use zstd::zstd_safe::{CCtx, CParameter, DCtx};
 
-use crate::compression::{self, DecompressError};
+use crate::compression::{self, DecompressError, Effort};
 use baton_base::codec;
 use baton_base::id::ReleaseId;
+pub use ranges::{RangePatch, SourceRange};
+pub use signatures::{SignatureIndex, SignatureRequest};
 pub use similarity::{SimilarityIndex, SimilarityIndexBuilder};
 
 /// Bytes per second on the wire from which a link sends chunks about as fast as a core makes
@@ -22,11 +24,6 @@ pub const FAST_LINK_RATE: u64 = 40_000_000;
 
 /// Maximum number of chunks in a dictionary.
 const SOURCES_MAX: usize = 512;
-
-/// Limits on the wait for an index. The lower one covers a busy scheduler, and the upper one ends
-/// before a sender gives up on an acknowledgment.
-const INDEX_WAIT_MIN: Duration = Duration::from_millis(250);
-const INDEX_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Payload of a frame, in the format of [`baton_base::codec`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,10 +45,7 @@ impl Patch {
         dictionary: &[u8],
         plain: &[u8],
     ) -> Option<Vec<u8>> {
-        let (mut encoder, mut delta) = (CCtx::try_create()?, Vec::with_capacity(plain.len()));
-        encoder.set_parameter(CParameter::CompressionLevel(compression::LEVEL)).ok()?;
-        encoder.ref_prefix(dictionary).ok()?;
-        encoder.compress2(&mut delta, plain).ok()?;
+        let delta = encode_delta(dictionary, plain, Effort::Quick)?;
         let mut payload = codec::encode(&Self { base, sources, delta });
         payload.shrink_to_fit();
         compression::is_worthwhile(payload.len(), plain.len()).then_some(payload)
@@ -72,26 +66,33 @@ impl Patch {
     /// # Errors
     /// The patch is damaged, or its result has another length.
     pub fn apply(&self, dictionary: &[u8], plain_len: usize) -> Result<Vec<u8>, DecompressError> {
-        let (mut decoder, mut plain) =
-            (DCtx::try_create().ok_or(DecompressError)?, Vec::with_capacity(plain_len));
-        decoder.ref_prefix(dictionary).map_err(|_| DecompressError)?;
-        let decoded_len = decoder.decompress(&mut plain, &self.delta);
-        (decoded_len == Ok(plain_len)).then_some(plain).ok_or(DecompressError)
+        decode_delta(dictionary, &self.delta, plain_len)
     }
+}
+
+fn encode_delta(dictionary: &[u8], plain: &[u8], effort: Effort) -> Option<Vec<u8>> {
+    let (mut encoder, mut delta) = (CCtx::try_create()?, Vec::with_capacity(plain.len()));
+    encoder.set_parameter(CParameter::CompressionLevel(effort.level())).ok()?;
+    encoder.ref_prefix(dictionary).ok()?;
+    encoder.compress2(&mut delta, plain).ok().map(|_| delta)
+}
+
+fn decode_delta(
+    dictionary: &[u8],
+    delta: &[u8],
+    plain_len: usize,
+) -> Result<Vec<u8>, DecompressError> {
+    let (mut decoder, mut plain) =
+        (DCtx::try_create().ok_or(DecompressError)?, Vec::with_capacity(plain_len));
+    decoder.ref_prefix(dictionary).map_err(|_| DecompressError)?;
+    let decoded_len = decoder.decompress(&mut plain, delta);
+    (decoded_len == Ok(plain_len)).then_some(plain).ok_or(DecompressError)
 }
 
 /// Returns the maximum size of the dictionary for `plain_len` bytes. It bounds what a sender can
 /// make a receiver read.
 pub const fn dictionary_bytes_max(plain_len: usize) -> usize {
     2 * plain_len + 512 * 1024
-}
-
-/// Returns how long uploads may wait for the index of the base: no longer than a link that gets
-/// patches needs for the `new_bytes` of the update. Afterwards they go without patches until the
-/// index is ready.
-pub fn index_wait(new_bytes: u64) -> Duration {
-    Duration::from_secs_f64(new_bytes as f64 / FAST_LINK_RATE as f64)
-        .clamp(INDEX_WAIT_MIN, INDEX_WAIT_MAX)
 }
 
 #[cfg(test)]

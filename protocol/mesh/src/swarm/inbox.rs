@@ -91,7 +91,10 @@ impl Swarm {
             return;
         }
         let (have, is_incomplete) = (object.blocks.complete_in(&chunks), object.is_incomplete());
-        let view = object.views.entry(from).or_insert_with(|| NeighborView::new(have.len()));
+        let view = object
+            .views
+            .entry(from)
+            .or_insert_with(|| NeighborView::new(have.len(), !is_incomplete));
         (view.is_origin, view.chunks, view.refuses_patches) = (origin, chunks, refuses_patches);
         // The origin reveals its blocks for the first time.
         if origin && is_incomplete && view.have.count() == 0 && have.count() > 0 {
@@ -204,8 +207,8 @@ impl Swarm {
             (link.take_unacked(object_id, index), link.upload_parts > 0);
         if let Some((view, sent)) = object.views.get_mut(&node).zip(sent_block) {
             view.failed_pushes = 0;
-            // Only an origin gets its acknowledgments at once.
-            if object.is_origin {
+            // Only an origin, and a node that serves requests, get their acknowledgments at once.
+            if object.is_origin || view.is_late {
                 self.link_speed.record_ack(now, sent.at, sent.plain_bytes, sent.wire_bytes);
             }
         }

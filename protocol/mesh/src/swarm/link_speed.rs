@@ -1,4 +1,4 @@
-//! Remembers how fast an origin's link is, so that the next transfer starts in the right encoding.
+//! Remembers how fast this node's link is, so that the next transfer starts in the right encoding.
 
 use core::time::Duration;
 
@@ -16,8 +16,8 @@ const SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
 /// sample may only show a busy machine. A pause of this length ends a transfer.
 const SLOW_DELAY: Duration = Duration::from_secs(1);
 
-/// Patches are too small to show a link's speed. So after this many patched bytes, one probe goes
-/// without patches: soon while the speed is unknown, and then rarely.
+/// Patches and compressed bytes are made too slowly to show a faster link. So after this many of them, one
+/// probe goes without patches, and on a fast link also plain: soon while the speed is unknown, and then rarely.
 const FIRST_PROBE_AFTER_BYTES: u64 = 32 * 1024 * 1024;
 const PROBE_AFTER_BYTES: u64 = 1024 * 1024 * 1024;
 
@@ -50,7 +50,7 @@ impl RateThreshold {
     }
 }
 
-/// Speed of this node's link, as its uploads as an origin have shown it. It is measured by
+/// Speed of this node's link, as its uploads have shown it. It is measured by
 /// acknowledgments, because the sockets to many neighbors take a whole small release at once.
 #[derive(Debug)]
 pub(super) struct LinkSpeed {
@@ -89,8 +89,8 @@ impl LinkSpeed {
         self.bytes_until_probe_ends <= PROBE_BYTES
     }
 
-    /// Counts an upload that is a patch, or that would be one without a probe.
-    pub fn record_patchable(&mut self, plain_bytes: u32) {
+    /// Counts an upload that a probe would send in a longer form.
+    pub fn record_shortened(&mut self, plain_bytes: u32) {
         let bytes_left = self.bytes_until_probe_ends.checked_sub(plain_bytes.into());
         self.bytes_until_probe_ends = bytes_left.unwrap_or(PROBE_AFTER_BYTES + PROBE_BYTES);
     }
@@ -114,17 +114,21 @@ impl LinkSpeed {
         self.sample_duration = self.sample_duration.saturating_add(now.since(busy_since));
         self.plain_bytes += u64::from(plain_bytes);
         self.wire_bytes += u64::from(wire_bytes);
-        let is_sample_complete = self.plain_bytes >= SAMPLE_BYTES;
-        for threshold in [&mut self.patch_rate, &mut self.compressor_rate] {
-            threshold.record_busy(now.since(busy_since));
-            if is_sample_complete {
-                threshold.record_sample(self.wire_bytes, self.sample_duration);
-            }
-        }
+        let (is_sample_complete, was_fast) =
+            (self.plain_bytes >= SAMPLE_BYTES, self.outruns_patches());
+        self.patch_rate.record_busy(now.since(busy_since));
+        self.compressor_rate.record_busy(now.since(busy_since));
         if is_sample_complete {
+            self.patch_rate.record_sample(self.wire_bytes, self.sample_duration);
+            // At this rate, a compressed sample is shorter than the delay of an acknowledgment.
+            if self.wire_bytes >= self.plain_bytes {
+                self.compressor_rate.record_sample(self.wire_bytes, self.sample_duration);
+            }
             if !self.outruns_patches() && self.wire_bytes >= self.plain_bytes / 8 {
                 // These bytes were hardly patches, so they have probed the link.
                 self.bytes_until_probe_ends = PROBE_AFTER_BYTES + PROBE_BYTES;
+            } else if self.outruns_patches() && !was_fast {
+                self.bytes_until_probe_ends = PROBE_BYTES;
             }
             self.start_sample();
         }

@@ -17,7 +17,6 @@ use super::object::ObjectState;
 use super::peer_penalty::PeerPenalties;
 use super::uploads::Uploads;
 use super::{CHUNKS_MAX, ObjectId, SwarmMessage};
-use crate::compression::LinkMonitor;
 use crate::membership::FULL_MESH_MAX;
 use baton_base::assertion;
 use baton_base::backoff::Backoff;
@@ -50,7 +49,6 @@ pub struct Swarm {
     pub(super) zone: ZoneName,
     pub(super) rng: Rng,
     pub(super) mesh_size: usize,
-    pub(super) link_monitor: LinkMonitor,
     pub(super) link_speed: LinkSpeed,
     pub(super) neighbors: SwarmNeighbors,
     pub(super) objects: BTreeMap<ObjectId, ObjectState>,
@@ -78,7 +76,6 @@ impl Swarm {
             zone: config.zone,
             rng: Rng::new(config.seed),
             mesh_size: 0,
-            link_monitor: LinkMonitor::default(),
             link_speed: LinkSpeed::new(),
             neighbors: BTreeMap::new(),
             objects: BTreeMap::new(),
@@ -233,9 +230,8 @@ impl Swarm {
     fn on_transfer_event(&mut self, now: Instant, event: TransferEvent) {
         match event {
             TransferEvent::Verified { object, chunks, wire_bytes, from, patch_base } => {
-                if let Some(state) = self.objects.get_mut(&object).filter(|state| !state.is_origin)
-                {
-                    state.patch_base = patch_base.or(state.patch_base);
+                if let Some(state) = self.objects.get_mut(&object) {
+                    state.received_base = patch_base.or(state.received_base);
                 }
                 self.on_chunks_verified(now, object, chunks, wire_bytes, from);
             }
@@ -376,7 +372,7 @@ impl Machine for Swarm {
         match input {
             Input::Want(wanted_object) => self.add_object(now, wanted_object),
             Input::PatchBase { object, base } => {
-                self.objects.entry(object).and_modify(|object| object.patch_base = Some(base));
+                self.objects.entry(object).and_modify(|object| object.patch_bases.push(base));
             }
             Input::Forget { object } => self.remove_object(now, object),
             Input::Urgent(releases) => {

@@ -25,8 +25,8 @@
 //! - `origin_hold_off`, `peer_penalty`: peers that get no requests for a while (new origins, and
 //!   senders of corrupt chunks)
 //! - `uploads`, `serve`: outgoing blocks
-//! - `patching`: when a block travels as a [patch](crate::patch)
-//! - `link_speed`: whether an origin's link is too fast for patches or for compression
+//! - `patching`: when a block travels compressed, or as a [patch](crate::patch)
+//! - `link_speed`: whether this node's link is too fast for patches or for compression
 //! - `zones`: how a block enters each zone
 //! - `bandwidth`: rate limits
 //! - `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, their messages, announcements to

@@ -61,6 +61,8 @@ pub(super) struct NeighborView {
     /// Chunks in the neighbor's last `Interest`. They matter for the blocks that it has in part.
     pub chunks: Bitmap,
     pub refuses_patches: bool,
+    /// Whether this node had the whole object before the neighbor came.
+    pub is_late: bool,
     /// Whether the object was seeded on the neighbor.
     pub is_origin: bool,
     /// Whether the neighbor's blocks count as available copies. They do unless the neighbor has a
@@ -78,11 +80,12 @@ pub(super) struct NeighborView {
 }
 
 impl NeighborView {
-    pub fn new(block_count: u32) -> Self {
+    pub fn new(block_count: u32, is_late: bool) -> Self {
         Self {
             have: Bitmap::empty(block_count),
             chunks: Bitmap::empty(0),
             refuses_patches: false,
+            is_late,
             is_origin: false,
             is_eligible_source: false,
             requests: VecDeque::new(),
@@ -108,8 +111,10 @@ pub(super) struct ObjectState {
     pub have: Bitmap,
     pub is_origin: bool,
     pub priority: u8,
-    /// Release against which this origin makes patches, or against which patches have arrived.
-    pub patch_base: Option<ReleaseId>,
+    /// Releases against which this node can make patches, the best first.
+    pub patch_bases: Vec<ReleaseId>,
+    /// Release against which patches have arrived.
+    pub received_base: Option<ReleaseId>,
     pub refuses_patches: bool,
     pub missing_blocks: RarestFirst,
     pub requests: BlockRequests,
@@ -169,7 +174,8 @@ impl ObjectState {
             have,
             is_origin: origin,
             priority,
-            patch_base: None,
+            patch_bases: Vec::new(),
+            received_base: None,
             refuses_patches: false,
         }
     }
@@ -181,6 +187,12 @@ impl ObjectState {
 
     pub fn is_incomplete(&self) -> bool {
         !self.have.is_full()
+    }
+
+    /// Returns whether this node chooses the form in which blocks go to a neighbor. Otherwise it passes them on as
+    /// they have come, so that each is compressed or patched once.
+    pub fn chooses_form_for(&self, node: NodeId) -> bool {
+        self.is_origin || self.views.get(&node).is_some_and(|view| view.is_late)
     }
 
     /// Returns whether blocks wait to be sent.

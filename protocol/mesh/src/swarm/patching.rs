@@ -1,15 +1,16 @@
-//! Chooses between patches and chunks.
+//! Chooses the form in which a block travels: as a patch, compressed or plain.
 //!
-//! Only an origin (the node where an object was seeded) makes patches, and only while its link is
-//! slower than making them. Other nodes forward the patches that they have received. A neighbor gets
-//! patches if it has announced the whole base, and until it has failed to read it.
+//! An origin (the node where an object was seeded) makes patches while its link is slower than making
+//! them. Other nodes forward what they have received, and make patches only for a neighbor that comes
+//! after they have all blocks. A neighbor gets patches if it has announced the whole base, and until it
+//! has failed to read it.
 
-use super::event::PatchPolicy;
+use super::event::{CompressionPolicy, PatchPolicy, UploadPolicy};
 use super::machine::Swarm;
 use super::neighbor::SwarmNeighbor;
 use super::{ObjectId, SwarmMessage};
 use crate::chunk::ChunkSet;
-use baton_base::id::NodeId;
+use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 
 impl Swarm {
@@ -24,29 +25,57 @@ impl Swarm {
         self.bandwidth.upload.is_some() || self.neighbors.values().any(SwarmNeighbor::is_costly)
     }
 
-    /// Decides whether `plain_bytes` of an object go to a neighbor as a patch.
-    pub(super) fn choose_patch(
+    /// Decides how `plain_bytes` of an object go to a neighbor.
+    pub(super) fn choose_form(
         &mut self,
         object_id: ObjectId,
         to: NodeId,
         plain_bytes: u32,
-    ) -> Option<PatchPolicy> {
+    ) -> UploadPolicy {
+        let (patch, link) = (self.possible_patch(object_id, to), &self.link_speed);
+        let is_costly = self.bandwidth.upload.is_some()
+            || self.neighbors.get(&to).is_some_and(SwarmNeighbor::is_costly);
+        let object = self.objects.get(&object_id);
+        let is_forwarding = object.is_some_and(|object| !object.chooses_form_for(to));
+        let is_probe = !is_forwarding && link.is_probing();
+        // Only acknowledgments show a link's speed, and a forwarder gets them late. So it follows its senders.
+        let arrives_plain = object.is_some_and(|object| {
+            object.is_incomplete() && object.progress.bytes_saved_receiving == 0
+        });
+        let (is_link_fast, makes_patch) =
+            (link.outruns_patches(), matches!(patch, Some(PatchPolicy::Make { .. })));
+        let is_plain = link.outruns_compressor()
+            || (is_probe && is_link_fast)
+            || (is_forwarding && arrives_plain);
+        let skips_patch = makes_patch && (is_link_fast || is_probe) && !self.has_costly_links();
+        if !is_forwarding && (makes_patch || is_link_fast) {
+            self.link_speed.record_shortened(plain_bytes);
+        }
+        UploadPolicy {
+            patch: patch.filter(|_| !skips_patch),
+            compression: if is_plain && !is_costly {
+                CompressionPolicy::ForwardOnly
+            } else {
+                CompressionPolicy::On
+            },
+            is_link_fast: is_link_fast && !is_costly,
+        }
+    }
+
+    fn possible_patch(&self, object_id: ObjectId, to: NodeId) -> Option<PatchPolicy> {
         let object = self.objects.get(&object_id)?;
-        let base = object.patch_base?;
-        let base_view =
-            self.objects.get(&ObjectId { release: base, ..object_id })?.views.get(&to)?;
-        if !base_view.have.is_full() || object.views.get(&to)?.refuses_patches {
-            return None;
+        object.views.get(&to).filter(|view| !view.refuses_patches)?;
+        let neighbor_has = |base: &ReleaseId| {
+            let base = self.objects.get(&ObjectId { release: *base, ..object_id });
+            base.and_then(|base| base.views.get(&to)).is_some_and(|view| view.have.is_full())
+        };
+        let may_make = object.chooses_form_for(to) || mutant::active(Mutant::PatchByAnybody);
+        match object.patch_bases.iter().copied().find(neighbor_has).filter(|_| may_make) {
+            Some(base) => Some(PatchPolicy::Make { base }),
+            None => {
+                object.received_base.filter(neighbor_has).map(|base| PatchPolicy::Forward { base })
+            }
         }
-        if !object.is_origin && !mutant::active(Mutant::PatchByAnybody) {
-            return Some(PatchPolicy::Forward { base });
-        }
-        if !self.prefers_patches() {
-            return None;
-        }
-        self.link_speed.record_patchable(plain_bytes);
-        (!self.link_speed.is_probing() || self.has_costly_links())
-            .then_some(PatchPolicy::Make { base })
     }
 
     /// Handles a patch whose base is gone or damaged here: the node asks all neighbors for chunks

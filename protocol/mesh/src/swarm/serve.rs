@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::bandwidth::{Rate, Throttle};
-use super::event::{CompressionPolicy, Output, TransferCommand, UploadPolicy};
+use super::event::{Output, TransferCommand};
 use super::machine::Swarm;
 use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::{FAILED_PUSHES_MAX, NeighborView, ObjectState};
@@ -84,37 +84,18 @@ impl Swarm {
         let Some(object) = self.objects.get(&object_id) else { return };
         let Some(chunks) = object.chunks_to_send(index, to) else { return };
         let len = object.blocks.bytes_of(chunks);
-        let (patch, compression) =
-            (self.choose_patch(object_id, to, len), self.compression_for(now, to));
+        let policy = self.choose_form(object_id, to, len);
         let Some(neighbor) = self.neighbors.get_mut(&to) else { return };
         neighbor.record_sent(now, object_id, index, len);
         self.uploads_started += 1;
         neighbor.last_upload = self.uploads_started;
         neighbor.upload_parts += slot_parts(len);
         self.uploads.start(now, (to, object_id, index), slot_parts(len), chunks);
-        let upload = TransferCommand::Upload {
-            to,
-            object: object_id,
-            chunks,
-            policy: UploadPolicy { patch, compression },
-        };
+        let upload = TransferCommand::Upload { to, object: object_id, chunks, policy };
         self.outputs.push_back(Output::Transfer(upload));
         self.update_throttles(object_id, to, len, |throttle, bytes, limit| {
             throttle.charge(now, bytes, Some(limit));
         });
-    }
-
-    /// Chooses whether to compress an upload. Bytes that count against a limit or that leave the
-    /// zone are always compressed, however fast the link is.
-    fn compression_for(&self, now: Instant, to: NodeId) -> CompressionPolicy {
-        if (self.link_monitor.should_compress(now) && !self.link_speed.outruns_compressor())
-            || self.bandwidth.upload.is_some()
-            || self.neighbors.get(&to).is_some_and(SwarmNeighbor::is_costly)
-        {
-            CompressionPolicy::On
-        } else {
-            CompressionPolicy::ForwardOnly
-        }
     }
 
     /// Calls `update` for each bandwidth limit that `len` bytes of an upload count against. All
@@ -161,7 +142,6 @@ impl Swarm {
         if let Some(neighbor) = self.neighbors.get_mut(&to) {
             neighbor.record_wire_bytes(object_id, index, wire_bytes);
         }
-        self.link_monitor.record_sent(now, plain_bytes.into(), wire_bytes.into());
         self.update_throttles(object_id, to, saved_bytes, |throttle, bytes, _| {
             throttle.refund(bytes)
         });

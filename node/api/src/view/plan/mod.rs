@@ -70,6 +70,8 @@ pub struct RolloutPlan {
     pub activates: bool,
     /// Service that a file or a directory without `baton.toml` gets, if the group takes such a release.
     pub plain_service: Option<ServiceName>,
+    /// CPU architecture of the servers, such as `amd64`, if all that answer have the same.
+    pub architecture: Option<String>,
     /// Whether the group's only server may switch files, and must not restart.
     #[serde(default)]
     pub only_switches: bool,
@@ -244,6 +246,7 @@ pub fn plan(
         is_files: release.is_some_and(|release| cluster.is_plain(release)),
         activates: false,
         plain_service: None,
+        architecture: None,
         only_switches: group.can_switch_files && group.limit() == Err(CapError::SingleServer),
         side_by_side: Vec::new(),
         keep_seconds: is_blue_green.then_some(group.policy.keep_blue.as_secs()),

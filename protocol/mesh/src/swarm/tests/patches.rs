@@ -10,21 +10,17 @@ use baton_base::id::ReleaseId;
 const BASE: ReleaseId = ReleaseId([6; 32]);
 const LATENCY: Duration = Duration::from_micros(200);
 
+fn add_base(network: &mut SwarmTestNetwork, node: usize) {
+    let (object, have) = (ObjectId { release: BASE, ..object() }, Bitmap::full(1));
+    let want = WantedObject { object, chunks: chunks(1, 1), have, is_origin: false, priority: 0 };
+    network.input(node, Input::Want(want));
+}
+
 /// Seeds the object on node 0, while the nodes `with_base` have the base. Returns the copies of the
 /// plain object that each node has sent.
 fn update(network: &mut SwarmTestNetwork, with_base: impl Iterator<Item = usize>) -> Vec<f64> {
     let receivers = Vec::from_iter(1..network.nodes.len());
-    for node in with_base {
-        let base = ObjectId { release: BASE, ..object() };
-        let want = WantedObject {
-            object: base,
-            chunks: chunks(1, 1),
-            have: Bitmap::full(1),
-            is_origin: false,
-            priority: 0,
-        };
-        network.input(node, Input::Want(want));
-    }
+    with_base.for_each(|node| add_base(network, node));
     network.seed(0);
     network.input(0, Input::PatchBase { object: object(), base: BASE });
     receivers.iter().for_each(|node| network.want(*node));
@@ -62,4 +58,32 @@ fn seed_stops_making_patches_once_a_probe_shows_a_fast_link() {
     assert!(patched_share(RATE, 1) > 0.95);
     assert!(patched_share(1e9, 1) < 0.3);
     assert_eq!(patched_share(1e9, 2), 1.0, "bytes between zones are costly");
+}
+
+#[test]
+fn late_server_gets_patches_from_nodes_that_have_not_seeded_the_object() {
+    let mut network = SwarmTestNetwork::new(3, 400, LATENCY, 1);
+    (0..3).for_each(|node| add_base(&mut network, node));
+    for node in 0..2 {
+        network.want_with(node, Bitmap::full(400), false);
+        for base in [ReleaseId([9; 32]), BASE] {
+            network.input(node, Input::PatchBase { object: object(), base });
+        }
+    }
+    network.want(2);
+    assert!(network.run(600.0, |network| network.finished(&[2])));
+    let sent: u64 = network.nodes.iter().map(|node| node.sent).sum();
+    assert!(sent < 2 * network.bytes() / u64::from(PATCH_RATIO), "{sent}");
+}
+
+#[test]
+fn only_a_link_that_is_faster_than_the_compressor_gets_plain_bytes() {
+    let copies = |rate: f64| {
+        let mut network = SwarmTestNetwork::new(2, 2000, LATENCY, 1);
+        network.compression_ratio = 4;
+        network.nodes.iter_mut().for_each(|node| (node.up, node.down) = (rate, rate));
+        update(&mut network, 0..0)[0]
+    };
+    let [slow, fast, faster] = [RATE, 1e8, 1e9].map(copies);
+    assert!(slow < 0.26 && fast < 0.3 && faster > 0.9, "{slow} {fast} {faster}");
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_tests::binaries::run;
+use crate::binaries::run;
 
 #[derive(Clone, Copy)]
 pub struct Artifact {
@@ -49,7 +49,7 @@ pub const JAR: Artifact = Artifact {
     versions: ["7.9.0", "7.10.0"],
 };
 
-pub const CORPUS: [Artifact; 6] = [
+pub const CORPUS: [Artifact; 9] = [
     VENV,
     NODE_MODULES,
     Artifact {
@@ -67,6 +67,21 @@ pub const CORPUS: [Artifact; 6] = [
         name: "bundle",
         fetch: "npm install --silent --ignore-scripts --prefix . plotly.js-dist-min@$1 && mkdir files && mv node_modules/*/plotly.min.js files",
         versions: ["2.35.2", "2.35.3"],
+    },
+    Artifact {
+        name: "wheel",
+        fetch: "python3 -m pip install --quiet --no-deps --no-compile --target files pandas==$1",
+        versions: ["2.3.2", "2.3.3"],
+    },
+    Artifact {
+        name: "cpp",
+        fetch: "python3 -m pip install --quiet --no-deps --target . cmake==$1 && mkdir files && mv cmake/data/bin/cmake files",
+        versions: ["3.31.1", "3.31.2"],
+    },
+    Artifact {
+        name: "mermaid",
+        fetch: "npm pack --silent mermaid@$1 && tar -xf mermaid-*.tgz && mkdir files && mv package/dist/mermaid.min.js files",
+        versions: ["11.4.0", "11.4.1"],
     },
 ];
 

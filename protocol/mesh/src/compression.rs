@@ -1,16 +1,32 @@
 //! Compresses chunks for the wire, with zstd. Hashes always refer to the plain bytes, so compression
 //! changes no id, and nothing that is stored.
 
-mod link_monitor;
-
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-pub use link_monitor::LinkMonitor;
+/// How hard the compressor works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effort {
+    /// zstd's default, for a link that waits for the compressor.
+    Quick,
+    /// Saves 7 % more of real artifacts, and takes four times as long. That time is free while earlier bytes
+    /// still wait for the link.
+    Thorough,
+}
 
-/// zstd's default. Level 6 saves 7 % more of real artifacts, and takes three times as long.
-pub(crate) const LEVEL: i32 = 3;
+impl Effort {
+    pub const fn with_time_to_spare(has_time: bool) -> Self {
+        if has_time { Self::Thorough } else { Self::Quick }
+    }
+
+    pub(crate) const fn level(self) -> i32 {
+        match self {
+            Self::Quick => 3,
+            Self::Thorough => 9,
+        }
+    }
+}
 
 /// Compression must save this fraction of the bytes, to be worth the receivers' time.
 const SAVING_MIN_DIVISOR: usize = 64;
@@ -55,11 +71,11 @@ impl Encoding {
 }
 
 /// Returns the compressed bytes, or `None` if compression saves too little.
-pub fn compress(plain: &[u8]) -> Option<Vec<u8>> {
+pub fn compress(plain: &[u8], effort: Effort) -> Option<Vec<u8>> {
     if looks_random(plain) {
         return None;
     }
-    let mut compressed = zstd::bulk::compress(plain, LEVEL).ok()?;
+    let mut compressed = zstd::bulk::compress(plain, effort.level()).ok()?;
     // The result may stay in a cache, which counts only its length.
     compressed.shrink_to_fit();
     is_worthwhile(compressed.len(), plain.len()).then_some(compressed)
@@ -85,7 +101,7 @@ pub fn decompress(compressed: &[u8], plain_len: usize) -> Result<Vec<u8>, Decomp
 
 /// Tests whether all byte values are about equally frequent in a sample, as in archives, images and
 /// encrypted data. This costs a small fraction of an attempt to compress them.
-fn looks_random(bytes: &[u8]) -> bool {
+pub fn looks_random(bytes: &[u8]) -> bool {
     let stride = bytes.len() / SAMPLE_WINDOWS;
     if stride < SAMPLE_WINDOW_BYTES {
         return false;
@@ -114,11 +130,14 @@ mod tests {
     #[test]
     fn text_is_compressed_and_random_bytes_are_not() {
         let text = "{\"kind\": \"order\"}\n".repeat(3000).into_bytes();
-        let compressed = compress(&text).unwrap();
+        let compressed = compress(&text, Effort::Quick).unwrap();
         assert!(compressed.len() < 1000);
         assert_eq!(decompress(&compressed, text.len()), Ok(text));
         assert!(looks_random(&noise(65_536)));
-        assert_eq!([0, 10, 1000, 65_536].map(|len| compress(&noise(len))), [const { None }; 4]);
+        assert_eq!(
+            [0, 10, 1000, 65_536].map(|len| compress(&noise(len), Effort::Quick)),
+            [const { None }; 4]
+        );
     }
 
     #[test]
@@ -127,12 +146,12 @@ mod tests {
             b"PK\x03\x04\0\0\0\0\0\0\0\0org/example/codegen/languages/AbstractJavaCodegen.class";
         let entries = noise(65_536);
         let archive = Vec::from_iter(entries.chunks(700).flat_map(|entry| [name, entry].concat()));
-        assert!(compress(&archive).is_some());
+        assert!(compress(&archive, Effort::Quick).is_some());
     }
 
     #[test]
     fn frame_with_another_length_than_declared_is_rejected() {
-        let bomb = compress(&vec![0; 16 << 20]).unwrap();
+        let bomb = compress(&vec![0; 16 << 20], Effort::Quick).unwrap();
         for declared_len in [0, 65_536, (16 << 20) - 1, (16 << 20) + 1] {
             assert_eq!(decompress(&bomb, declared_len), Err(DecompressError));
         }
@@ -142,7 +161,7 @@ mod tests {
     #[test]
     fn frame_that_is_padded_beyond_its_plain_length_is_rejected() {
         let skippable_frame = [&[0x50, 0x2a, 0x4d, 0x18, 200, 0, 0, 0][..], &[0; 200]].concat();
-        let padded = [compress(&[0; 100]).unwrap(), skippable_frame].concat();
+        let padded = [compress(&[0; 100], Effort::Quick).unwrap(), skippable_frame].concat();
         assert_eq!(decompress(&padded, 100), Err(DecompressError));
     }
 }
