@@ -95,24 +95,25 @@ pub(crate) async fn sign_and_upload(
     problem::report(context, &checks::of_files(context, &preflight.plan, &source.path, false))?;
     let running_rollout =
         preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));
+    let follows = preflight.plan.sequence;
     let may_queue = running_rollout.is_some() && options.queue_timeout.is_some();
-    match upload(context, server, source, options, running_rollout).await {
+    match upload(context, server, (source, options, follows), running_rollout).await {
         // The files differ from those of the running rollout. A queued deployment uploads them
         // while it waits.
         Err(error) if may_queue && error.exit == Exit::Conflict => {
-            upload(context, server, source, options, None).await
+            upload(context, server, (source, options, follows), None).await
         }
         release => release,
     }
 }
 
 /// Makes a release of the source, and sends the chunks that the mesh is missing. If a version is
-/// `version_in_progress`, any other release fails with the conflict in the accompanying plan.
+/// `in_progress`, any other release fails with the conflict in the accompanying plan. The release gets a higher
+/// sequence number than `follows`.
 async fn upload(
     context: &ClientContext,
     server: &RemoteServer,
-    source: &ReleaseSource,
-    options: &DeployOptions,
+    (source, options, follows): (&ReleaseSource, &DeployOptions, Option<u64>),
     in_progress: Option<(Version, &RolloutPlan)>,
 ) -> Result<SelectedRelease, CommandError> {
     let check_version = |version: Option<&Version>| match &in_progress {
@@ -136,15 +137,19 @@ async fn upload(
         options.version.clone().or_else(|| source.version.clone()).or(commit_version);
     if let Some(version) = requested_version.or_else(|| Some(in_progress.as_ref()?.0.clone())) {
         check_version(Some(&version))?;
-        return upload_as(context, server, (source, options), version, || check_version(None))
-            .await;
+        return upload_as(context, server, (source, options, follows), version, || {
+            check_version(None)
+        })
+        .await;
     }
     // A key cannot list versions, so only a rejection shows that another command has taken the
     // version for this second.
     let mut taken_versions = Vec::new();
     loop {
         let version = timestamp_version(taken_versions.clone());
-        match upload_as(context, server, (source, options), version.clone(), || Ok(())).await {
+        match upload_as(context, server, (source, options, follows), version.clone(), || Ok(()))
+            .await
+        {
             Err(error)
                 if is_version_taken(&error.message) && taken_versions.len() < VERSION_ATTEMPTS =>
             {
@@ -166,7 +171,7 @@ async fn upload(
 async fn upload_as(
     context: &ClientContext,
     server: &RemoteServer,
-    (source, options): (&ReleaseSource, &DeployOptions),
+    (source, options, follows): (&ReleaseSource, &DeployOptions, Option<u64>),
     version: Version,
     check_new: impl Fn() -> Result<(), CommandError> + Sync,
 ) -> Result<SelectedRelease, CommandError> {
@@ -174,6 +179,7 @@ async fn upload_as(
         directory: source.path.clone(),
         service: options.service.clone(),
         source_kind: source.source_kind,
+        follows,
         version,
         // Without a version, the commit would be used as the version, and two directories from one
         // CI job would count as one release.

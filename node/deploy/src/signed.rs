@@ -50,6 +50,8 @@ pub struct NewRelease {
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
     pub source_kind: SourceKind,
+    /// Sequence number that the release must exceed, if one is known.
+    pub follows: Option<u64>,
 }
 
 /// Release that was made and signed on a machine outside the mesh. Its files stay in their directory.
@@ -80,9 +82,11 @@ impl SignedRelease {
             source: new_release.directory,
             service: new_release.service,
             version: new_release.version,
-            // Each release needs a higher sequence number than earlier ones, which this machine
-            // does not know.
-            sequence: Sequence(now),
+            // This machine does not know all earlier releases, so the time stands in for their count. It is not
+            // enough for a second deployment in the same second.
+            sequence: Sequence(
+                new_release.follows.map_or(now, |last| now.max(last.saturating_add(1))),
+            ),
             expires: None,
             origin: new_release.origin,
             build: None,

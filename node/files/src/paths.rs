@@ -57,3 +57,20 @@ pub fn is_transient(path: &Path) -> bool {
         .any(|name| TRANSIENT_DIRECTORIES.iter().any(|known| name.eq_ignore_ascii_case(known)))
         || path.extension().is_some_and(|it| TRANSIENT_EXTENSIONS.iter().any(|known| it == *known))
 }
+
+/// Returns the directory in which this user keeps its uploads, unless the user has no home.
+pub fn upload_cache_dir() -> Option<PathBuf> {
+    let path_from_env =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    let caches =
+        path_from_env("XDG_CACHE_HOME").or_else(|| Some(path_from_env("HOME")?.join(".cache")))?;
+    Some(caches.join("baton/uploads"))
+}
+
+/// Returns the rest of `path` if it lies below `directory`. The path need not exist.
+pub fn path_below(directory: &Path, path: &Path) -> Option<PathBuf> {
+    let real_path = path
+        .ancestors()
+        .find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))?;
+    real_path.strip_prefix(directory.canonicalize().ok()?).ok().map(Path::to_owned)
+}

@@ -11,8 +11,8 @@ use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
 use super::error::IoContext;
-use super::parallel;
 use super::stamp::FileStamp;
+use super::{parallel, paths};
 use crate::error::{SourceError, StoreError};
 use crate::exclusions::{Exclusions, FINDER_FILE, GIT_DIR};
 
@@ -52,13 +52,15 @@ pub fn walk(source: &Path, except: &[PathBuf]) -> Result<SourceListing, StoreErr
     Ok(listing)
 }
 
-/// Lists a directory, sorted by path, without git's data.
+/// Lists a directory, sorted by path, without git's data, and without baton's cache of uploads. That cache has the files
+/// of other services, and lies in the source if a CI job has its home there.
 pub fn list(
     source: &Path,
     except: &[PathBuf],
     exclusions: &Exclusions,
 ) -> Result<SourceListing, StoreError> {
-    list_at_most(ENTRIES_MAX, source, except, exclusions)
+    let cache = paths::upload_cache_dir().and_then(|cache| paths::path_below(source, &cache));
+    list_at_most(ENTRIES_MAX, source, &[except, cache.as_slice()].concat(), exclusions)
 }
 
 fn list_at_most(

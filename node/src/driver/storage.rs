@@ -57,22 +57,17 @@ pub(super) fn start(
     let (patch_applier, mut patched) = PatchApplier::start(Arc::clone(&store))?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     spawn_low_priority("store", move || {
-        while let Some(job) = runtime.block_on(next_job(&mut command_rx, &mut chunks, &mut patched))
+        while let Some(jobs) =
+            runtime.block_on(next_jobs(&mut command_rx, &mut chunks, &mut patched))
         {
             let write = |frame: DecodedFrame| frame.write(&store, &payloads);
-            let results = match job {
-                StoreJob::Command(command) => {
-                    Vec::from_iter(apply(&store, &engines, &check_tx, command))
+            let results = Vec::from_iter(jobs.into_iter().filter_map(|job| match job {
+                StoreJob::Command(command) => apply(&store, &engines, &check_tx, command),
+                StoreJob::Chunk(event) => {
+                    write(DecodedFrame::new(&store, patch_applier.pass_on(event)?))
                 }
-                StoreJob::Chunk(first) => {
-                    let frames = with_queued(first, &mut chunks)
-                        .filter_map(|event| patch_applier.pass_on(event));
-                    frames.filter_map(|event| write(DecodedFrame::new(&store, event))).collect()
-                }
-                StoreJob::Patched(first) => {
-                    with_queued(first, &mut patched).filter_map(write).collect()
-                }
-            };
+                StoreJob::Patched(frame) => write(frame),
+            }));
             if results.into_iter().any(|result| result_tx.blocking_send(result).is_err()) {
                 return;
             }
@@ -81,18 +76,23 @@ pub(super) fn start(
     Ok((commands, result_rx))
 }
 
-/// Waits for the next job. Commands and chunks can be taken in any order, because `Seal` (which
-/// completes a release) is only sent after the last chunk was written.
-async fn next_job(
+/// Waits for the next jobs. `Seal` (which completes a release) is only sent after the last chunk was written, so
+/// a command may overtake chunks.
+async fn next_jobs(
     commands: &mut mpsc::UnboundedReceiver<StoreCommand>,
     chunks: &mut mpsc::Receiver<BulkEvent>,
     patched: &mut mpsc::Receiver<DecodedFrame>,
-) -> Option<StoreJob> {
-    tokio::select! {
-        command = commands.recv() => command.map(StoreJob::Command),
-        chunk = chunks.recv() => chunk.map(StoreJob::Chunk),
-        frame = patched.recv() => frame.map(StoreJob::Patched),
-    }
+) -> Option<Vec<StoreJob>> {
+    let frames: Vec<_> = tokio::select! {
+        biased;
+        command = commands.recv() => return command.map(|command| vec![StoreJob::Command(command)]),
+        frame = patched.recv() => with_queued(frame?, patched).map(StoreJob::Patched).collect(),
+        chunk = chunks.recv() => with_queued(chunk?, chunks).map(StoreJob::Chunk).collect(),
+    };
+    // A chunk must not overtake the command that begins its release. It would be dropped without a response, and
+    // if it is the seed's only copy of the manifest, all servers would wait until the seed gives up on it.
+    let earlier_commands = std::iter::from_fn(|| commands.try_recv().ok()).map(StoreJob::Command);
+    Some(earlier_commands.chain(frames).collect())
 }
 
 /// Returns `first` and some of the frames queued behind it.
@@ -248,5 +248,41 @@ pub(super) fn read_chunk(
     match object.part {
         ReleasePart::Manifest => store.read_manifest_piece(object.release, index),
         ReleasePart::Content => store.read_chunk(object.release, index),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_base::id::NodeId;
+    use baton_mesh::chunk::ChunkSet;
+    use baton_mesh::compression::Encoding;
+    use baton_net::BulkFrame;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn chunk_waits_for_the_commands_that_came_before_it() {
+        let ((command_tx, mut commands), (chunk_tx, mut chunks)) =
+            (mpsc::unbounded_channel(), mpsc::channel(1));
+        let (_patched_tx, mut patched) = mpsc::channel(1);
+        let release = ReleaseId([1; 32]);
+        for _ in 0..32 {
+            let object = ObjectId { release, part: ReleasePart::Manifest };
+            let frame = BulkFrame {
+                object,
+                chunks: ChunkSet::single(0),
+                encoding: Encoding::Plain,
+                payload: Arc::default(),
+            };
+            let queue_permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            command_tx.send(StoreCommand::Prepare { release }).unwrap();
+            chunk_tx.try_send(BulkEvent { from: NodeId([2; 32]), frame, queue_permit }).unwrap();
+            let mut jobs = Vec::new();
+            while jobs.len() < 2 {
+                jobs.extend(next_jobs(&mut commands, &mut chunks, &mut patched).await.unwrap());
+            }
+            assert!(matches!(jobs[..], [StoreJob::Command(_), StoreJob::Chunk(_)]));
+        }
     }
 }

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use baton_files::access::FileAccess;
+use baton_files::paths;
 use baton_mesh::chunk::ChunkRef;
 
 use crate::base::CHUNK_BYTES_MIN;
@@ -15,18 +17,16 @@ use crate::upload::Upload;
 /// Disk space for one upload: half of the cache, so that a second mesh still finds the version before.
 const UPLOAD_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Returns the directory of this user's cache, unless the user has no home.
-pub(crate) fn default_directory() -> Option<PathBuf> {
-    let path_from_env =
-        |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-    let caches =
-        path_from_env("XDG_CACHE_HOME").or_else(|| Some(path_from_env("HOME")?.join(".cache")))?;
-    Some(caches.join("baton/uploads"))
+/// Returns the directory of this user's cache, unless it lies in the `source`, whose files it would change.
+pub(crate) fn directory_for(source: &Path) -> Option<PathBuf> {
+    paths::upload_cache_dir().filter(|cache| paths::path_below(source, cache).is_none())
 }
 
 impl Upload {
     pub(crate) fn open_cache(&self) -> Option<UploadCache> {
-        UploadCache::open(self.cache_directory.as_ref()?, CacheKind::Client).ok()
+        let cache = UploadCache::open(self.cache_directory.as_ref()?, CacheKind::Client).ok()?;
+        // In a checkout, git would otherwise add the cache to the sources of a build.
+        FileAccess::Private.write(cache.directory.join(".gitignore"), "*\n").ok().map(|()| cache)
     }
 
     /// Copies the list and the files into the cache. If they do not fit, the `changed` chunks go first, because they

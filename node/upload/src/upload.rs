@@ -50,7 +50,7 @@ pub struct Upload {
 impl Upload {
     /// Reads the files of a source, for an admin.
     pub fn from_source(source: &ReleaseSource) -> Result<Self, CommandError> {
-        FileList::from_source(source).map(Self::from_list)
+        FileList::from_source(source).map(|files| Self::from_list(&source.path, files))
     }
 
     /// Reads sources that a deploy key wants built.
@@ -59,12 +59,12 @@ impl Upload {
     /// They exceed the limits for keys, or are not a source for a build.
     pub fn from_source_for_key(source: &ReleaseSource) -> Result<Self, CommandError> {
         let files = FileList::from_source(source)?;
-        files.0.check_deploy_key_limits().map(|()| Self::from_list(files))
+        files.0.check_deploy_key_limits().map(|()| Self::from_list(&source.path, files))
     }
 
-    fn from_list((list, paths): (FileList, Vec<PathBuf>)) -> Self {
+    fn from_list(source: &Path, (list, paths): (FileList, Vec<PathBuf>)) -> Self {
         let locations = locate(list.entries.iter().zip(paths));
-        Self::new(codec::encode(&list), list.chunks(), locations, list.total_bytes())
+        Self::new(source, codec::encode(&list), list.chunks(), locations, list.total_bytes())
     }
 
     /// Returns the upload of a signed release whose files are in `directory`.
@@ -76,7 +76,13 @@ impl Upload {
         let (head, manifest) = (release_file_head(signed, &release.frame, None), &release.manifest);
         let files =
             manifest.entries().iter().map(|entry| (entry, path_in_tree(directory, &entry.path)));
-        Self::new(head, manifest.unique_chunks().to_vec(), locate(files), manifest.size_bytes())
+        Self::new(
+            directory,
+            head,
+            manifest.unique_chunks().to_vec(),
+            locate(files),
+            manifest.size_bytes(),
+        )
     }
 
     /// Returns the upload of the release in a release file.
@@ -94,6 +100,7 @@ impl Upload {
                 .map(|(offset, chunk)| (chunk, (Arc::clone(&path), start + offset))),
         );
         Ok(Self::new(
+            &path,
             release_file_head(&file.signed, &frame, None),
             chunks,
             locations,
@@ -101,11 +108,17 @@ impl Upload {
         ))
     }
 
-    fn new(list: Vec<u8>, chunks: Vec<ChunkRef>, locations: Locations, total_bytes: u64) -> Self {
+    fn new(
+        source: &Path,
+        list: Vec<u8>,
+        chunks: Vec<ChunkRef>,
+        locations: Locations,
+        total_bytes: u64,
+    ) -> Self {
         let pieces = Vec::from_iter(ChunkParams::SMALL.cut(&list).map(ChunkRef::from_bytes));
         let mut piece_offsets = BTreeMap::new();
         piece_offsets.extend(dedup::offsets(&pieces).map(|(offset, piece)| (piece, offset)));
-        let cache_directory = crate::sent_chunks::default_directory();
+        let cache_directory = crate::sent_chunks::directory_for(source);
         Self { list, pieces, piece_offsets, chunks, locations, total_bytes, cache_directory }
     }
 

@@ -113,6 +113,27 @@ fn ci_job_uploads_only_new_chunks_and_rolls_back_when_rerun() {
 }
 
 #[test]
+fn cache_of_uploads_in_the_deployed_directory_stays_out_of_the_release() {
+    let (mesh, address) = start_remote_mesh();
+    let key = new_key(&mesh, "ci", "web", "web");
+    let (first, second) = (mesh.release("v1", ""), mesh.release("v2", ""));
+    let cache = Path::new(&second).join("cache");
+    let deploy = |source: &str, version: &str| {
+        let arguments = ["deploy", source, "-g", "web", "--version", version];
+        run(job_command(&key, &address, &arguments).env("XDG_CACHE_HOME", &cache))
+            .assert_code(0)
+            .stdout
+    };
+    let file_count = |output: &str| {
+        output.split_once(" files, ").unwrap().0.rsplit('(').next().unwrap().to_owned()
+    };
+    let first_count = file_count(&deploy(&first, "v1"));
+    assert!(cache.join("baton/uploads/chunks").read_dir().unwrap().count() > 0);
+    assert_eq!(file_count(&deploy(&second, "v2")), first_count);
+    assert!(deploy(&second, "v2").contains("is in the mesh already"));
+}
+
+#[test]
 fn second_build_of_a_commit_reuses_the_first_even_without_git() {
     let (mesh, address) = start_remote_mesh();
     let (key, source) = (new_key(&mesh, "circleci", "web", "web"), mesh.release("v1", ""));

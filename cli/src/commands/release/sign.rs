@@ -74,8 +74,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let source = source.without_ignored(&context)?;
     source.warn_about_macos_files(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
-    let new_release =
-        NewRelease { directory, service, version, origin, source_kind: SourceKind::Project };
+    let new_release = NewRelease {
+        directory,
+        service,
+        version,
+        origin,
+        source_kind: SourceKind::Project,
+        follows: None,
+    };
     let release = SignedRelease::make(&signer, new_release)?;
     let header = &release.header;
     let name = format!("{}-{}.release", header.service, header.version);

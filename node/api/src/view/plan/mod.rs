@@ -58,6 +58,8 @@ pub struct RolloutPlan {
     pub version: Option<String>,
     /// Version that the group has now.
     pub previous: Option<String>,
+    /// Highest sequence number that the group has had. A new release needs a higher one.
+    pub sequence: Option<u64>,
     /// Members that install without a permit, as they have never been ready.
     pub installs: Vec<String>,
     /// Members that would restart under a permit.
@@ -241,6 +243,7 @@ pub fn plan(
         group: group_name.to_string(),
         version: release.map(|release| cluster.version_of(release)),
         previous: group.stable.map(|release| cluster.version_of(release)),
+        sequence: group.sequence.map(|sequence| sequence.0),
         installs: Vec::new(),
         restarts: Vec::new(),
         is_files: release.is_some_and(|release| cluster.is_plain(release)),
