@@ -5,19 +5,18 @@
 //! - `image/0.headers` and `image/0.contents`: the first layer, split in two by [`layer`]; further
 //!   layers follow by number
 
+mod archive;
 pub mod files;
 pub mod layer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read as _, Write};
+use std::io::{self, BufReader, BufWriter, Read as _};
 use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
-use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{ReleaseId, ServiceName};
-use layer::BLOCK_BYTES;
 
 use crate::engine::ContainerEngine;
 
@@ -133,7 +132,7 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
     let present_layers = count_present_layers(engine, &name, tree).await.unwrap_or(0);
     tracing::info!(%engine, image = name, present_layers, "loading an image");
     if present_layers > 0 {
-        // This fails with containerd's image store, and if the other image has gone meanwhile.
+        // This fails if the other image has gone meanwhile.
         match load_layers(engine, &name, tree, present_layers).await {
             Ok(()) => return Ok(()),
             Err(reason) => tracing::info!(reason, "the engine needs all layers"),
@@ -145,9 +144,7 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
 /// Returns how many of the lowest layers Docker has in another image of the same service. podman needs all layers.
 async fn count_present_layers(engine: ContainerEngine, name: &str, tree: &Path) -> Option<usize> {
     let (repository, _) = name.split_once(':').filter(|_| engine == ContainerEngine::Docker)?;
-    let file = BufReader::new(File::open(config_file(tree)).ok()?).take(JSON_BYTES_MAX);
-    let config: serde_json::Value = serde_json::from_reader(file).ok()?;
-    let layers = config.pointer("/rootfs/diff_ids")?.as_array()?;
+    let layers = archive::layer_digests(&archive::read_config(tree).ok()?).ok()?;
     let ids = engine
         .query(&["images", "--quiet", repository])
         .await
@@ -160,7 +157,7 @@ async fn count_present_layers(engine: ContainerEngine, name: &str, tree: &Path) 
         .ok()?;
     images
         .lines()
-        .map(|image| image.split(' ').zip(layers).take_while(|(old, new)| new == old).count())
+        .map(|image| image.split(' ').zip(&layers).take_while(|(old, new)| new == old).count())
         .max()
 }
 
@@ -171,12 +168,12 @@ async fn load_layers(
     tree: &Path,
     skipped_layers: usize,
 ) -> Result<(), String> {
-    let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
+    let (reader, pipe) = io::pipe().map_err(|error| error.to_string())?;
     let (tag, tree) = (name.to_owned(), tree.to_owned());
     let write_task = tokio::task::spawn_blocking(move || {
-        write_archive(&tag, &tree, skipped_layers, &mut BufWriter::new(pipe))
+        archive::write(&tag, &tree, skipped_layers, &mut BufWriter::new(pipe))
     });
-    let load_result = engine.load(archive.into()).await;
+    let load_result = engine.load(reader.into()).await;
     if load_result.is_err() {
         // An image that was not unpacked has its name already, and would count as loaded next time.
         let _ = engine.query(&["image", "rm", name]).await;
@@ -187,68 +184,6 @@ async fn load_layers(
         }
         _ => load_result,
     }
-}
-
-/// Writes an archive in the format of `docker save`. The manifest is generated here and never taken
-/// from the release, which could otherwise overwrite any image on the host.
-fn write_archive(
-    name: &str,
-    tree: &Path,
-    skipped_layers: usize,
-    writer: &mut impl Write,
-) -> io::Result<()> {
-    let mut layers = Vec::new();
-    for [headers, contents] in (0..LAYERS_MAX)
-        .map(|number| layer_files(tree, number))
-        .take_while(|[headers, _]| headers.exists())
-    {
-        let (headers, contents) = (File::open(headers)?, File::open(contents)?);
-        let (path, size) = (
-            format!("{}.tar", layers.len()),
-            headers.metadata()?.len() + contents.metadata()?.len(),
-        );
-        if layers.len() >= skipped_layers {
-            append(writer, &path, size, |writer| {
-                layer::join(&mut BufReader::new(headers), &mut BufReader::new(contents), writer)
-            })?;
-        }
-        layers.push(path);
-    }
-    failpoint::reach(Failpoint::HalfLoaded);
-    let mut config = File::open(config_file(tree))?;
-    append(writer, "config.json", config.metadata()?.len(), |writer| {
-        io::copy(&mut config, writer).map(drop)
-    })?;
-    // The manifest comes last, so that an interrupted archive names no image.
-    let manifest =
-        serde_json::json!([{ "Config": "config.json", "RepoTags": [name], "Layers": layers }])
-            .to_string();
-    append(writer, "manifest.json", manifest.len() as u64, |writer| {
-        writer.write_all(manifest.as_bytes())
-    })?;
-    // A tar archive ends with two blocks of zeros.
-    pad(writer, 2 * BLOCK_BYTES)?;
-    writer.flush()
-}
-
-fn append<W: Write>(
-    writer: &mut W,
-    path: &str,
-    size: u64,
-    write: impl FnOnce(&mut W) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut header = tar::Header::new_gnu();
-    header.set_path(path)?;
-    header.set_size(size);
-    header.set_mode(0o600);
-    header.set_cksum();
-    writer.write_all(header.as_bytes())?;
-    write(writer)?;
-    pad(writer, size.next_multiple_of(BLOCK_BYTES) - size)
-}
-
-fn pad(writer: &mut impl Write, bytes: u64) -> io::Result<()> {
-    io::copy(&mut io::repeat(0).take(bytes), writer).map(drop)
 }
 
 #[cfg(test)]
