@@ -199,7 +199,7 @@ impl SetupStep {
                     .map(|signer| (signer.credential().key, signer.credential().rights.clone()))
             ),
             Self::Architecture(group) => {
-                json!(baton_deploy::plan::server_architecture(&context, &group).await)
+                json!(baton_deploy::plan::server_architecture(&context, &group).await?)
             }
             Self::Deployers => json!(globals.client().deployers().await?),
             Self::LetDeploy(key, group) => {

@@ -3,7 +3,7 @@
 
 use std::os::unix::process::ExitStatusExt as _;
 
-use baton_api::exit::{CommandResult, Exit};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::view::{MeshStatus, PastRolloutView};
 use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_deploy::input::Input;
@@ -160,12 +160,12 @@ impl Laptop {
         &self,
         group: &GroupOption,
         service: Option<&ServiceName>,
-    ) -> Option<String> {
-        let server = self.connect().ok()?;
-        let status = server.run_json::<MeshStatus>("status", ssh::Input::Empty).ok()?;
+    ) -> Result<Option<String>, CommandError> {
+        let server = self.connect()?;
+        let status = server.run_json::<MeshStatus>("status", ssh::Input::Empty)?;
         let step =
-            json!(SetupStep::Architecture(group.clone().select_for(&status.groups, service).ok()?));
-        server.run_json("setup-step", ssh::Input::Text(&step.to_string())).ok()?
+            json!(SetupStep::Architecture(group.clone().select_for(&status.groups, service)?));
+        server.run_json("setup-step", ssh::Input::Text(&step.to_string()))
     }
 
     /// Returns the servers besides `server` that can make a release. It connects to each only when

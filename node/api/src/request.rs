@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use baton_base::id::ChunkHash;
 use baton_base::id::{GroupName, MaintenanceId, NodeName, ServiceName, Version};
 use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
@@ -106,6 +107,10 @@ pub struct SeedRequest {
     #[serde(default, rename = "is_plain")]
     #[cfg_attr(feature = "schemas", schemars(with = "bool"))]
     pub source_kind: SourceKind,
+    /// Upload from a laptop whose files are released instead of those in `source`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub upload: Option<ChunkHash>,
 }
 
 /// Request for one step of a scrub on several servers.

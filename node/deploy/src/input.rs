@@ -113,7 +113,7 @@ impl FileInput {
         context: &ClientContext,
         group: Option<&GroupName>,
         takes_plain_release: impl Future<Output = bool>,
-        server_architecture: impl Future<Output = Option<String>>,
+        server_architecture: impl Future<Output = Result<Option<String>, CommandError>>,
     ) -> Result<ReleaseSource, CommandError> {
         let source = match &self.location {
             SourceLocation::Path(path) => ReleaseSource::from_local_path(path)?,
@@ -144,7 +144,7 @@ impl FileInput {
         context: &ClientContext,
         version: Option<&Version>,
         takes_plain_release: impl Future<Output = bool>,
-        server_architecture: impl Future<Output = Option<String>>,
+        server_architecture: impl Future<Output = Result<Option<String>, CommandError>>,
     ) -> Result<ReleaseSource, CommandError> {
         let source = self.fetch(context, None, takes_plain_release, server_architecture).await?;
         source.check(context, version)?;

@@ -185,7 +185,8 @@ async fn deploy_now(
         }
         Input::Upload(upload) => (
             context.run_step("unpacking the upload", || {
-                UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])
+                let takes_plain = preflight.plan.plain_service.is_some();
+                UploadReceiver::for_admins(&context.data_dir)?.open(*upload, takes_plain)
             })?,
             Some(*upload),
         ),

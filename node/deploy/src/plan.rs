@@ -42,7 +42,8 @@ pub async fn preview(
             None
         }
         Input::Upload(upload) => {
-            Some(UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])?)
+            let takes_plain = plain::is_taken_by(context, group).await;
+            Some(UploadReceiver::for_admins(&context.data_dir)?.open(*upload, takes_plain)?)
         }
         Input::Files(files) if files.url().is_some() => {
             plain::check_url(context, &fetch(&context.client, group, None).await?)?;
@@ -81,7 +82,8 @@ pub async fn preview(
         }
         version = version.or_else(|| source.version.clone());
         problems.extend(checks::of_sources(context, &group_plan, &source.path).await);
-        problems.extend(checks::of_files(context, &group_plan, &source.path, source.is_commit));
+        let files = (source.path.as_path(), &*source.scan());
+        problems.extend(checks::of_files(context, &group_plan, files, source.is_commit));
         match remote {
             Some(_) if monorepo::may_build(source) => {
                 let builder = context.client.builder(group).await?.name;
@@ -302,7 +304,10 @@ pub fn describe(plan: &RolloutPlan) -> String {
     lines.join("\n")
 }
 
-/// Returns the CPU architecture that all servers of a group have. A later request reports an error.
-pub async fn server_architecture(context: &ClientContext, group: &GroupName) -> Option<String> {
-    fetch(&context.client, group, None).await.ok()?.architecture
+/// Returns the CPU architecture that all servers of a group have.
+pub async fn server_architecture(
+    context: &ClientContext,
+    group: &GroupName,
+) -> Result<Option<String>, CommandError> {
+    Ok(fetch(&context.client, group, None).await?.architecture)
 }

@@ -12,6 +12,7 @@ use baton_base::id::ChunkHash;
 use baton_host::build_job::{BuildJob, POLL_INTERVAL};
 use baton_mesh::trust::credential::Credential;
 use baton_source::ReleaseSource;
+use baton_source::contents::DirectoryScan;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::build::{self, BuildOutput, BuildTarget};
@@ -101,8 +102,11 @@ pub(crate) async fn make(
             // The checks precede the release, because a repeated command takes that unchecked.
             let (task_context, plan, path) =
                 (context.clone(), preflight.plan.clone(), files.path.clone());
-            let of_files =
-                spawn_blocking(move || checks::of_files(&task_context, &plan, &path, false));
+            let scan = (files.record.is_none() && files.path == source.path).then(|| source.scan());
+            let of_files = spawn_blocking(move || {
+                let scan = scan.unwrap_or_else(|| DirectoryScan::new(&path).into());
+                checks::of_files(&task_context, &plan, (&path, &scan), false)
+            });
             let mut problems = match files.inspection.take() {
                 Some(inspection) => inspection.run(context).await,
                 None => Vec::new(),
@@ -121,6 +125,7 @@ pub(crate) async fn make(
                 build: files.record.clone(),
                 job: job.map(|job| job.0),
                 source_kind: source.source_kind,
+                upload: source.packed_upload,
             };
             let seed_result = match job {
                 None => seeding::run(context, &seed_request).await,

@@ -92,7 +92,9 @@ pub(crate) async fn sign_and_upload(
     source: &ReleaseSource,
     preflight: &DeployPreflight,
 ) -> Result<SelectedRelease, CommandError> {
-    problem::report(context, &checks::of_files(context, &preflight.plan, &source.path, false))?;
+    let problems =
+        checks::of_files(context, &preflight.plan, (&source.path, &source.scan()), false);
+    problem::report(context, &problems)?;
     let running_rollout =
         preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));
     let follows = preflight.plan.sequence;

@@ -34,6 +34,7 @@ pub async fn seed(
             build: None,
             job: None,
             source_kind: source.source_kind,
+            upload: source.packed_upload,
         },
     )
     .await

@@ -45,9 +45,9 @@ impl Exclusions {
     /// Returns whether a relative path is excluded, assuming that its parent is not. `baton.toml`
     /// and the runtimes are never excluded.
     pub fn excludes(&self, path: &Path, is_directory: bool) -> bool {
-        path != Path::new(SERVICE_FILE)
+        self.0.matched(path, is_directory).is_ignore()
+            && path != Path::new(SERVICE_FILE)
             && !path.starts_with(runtime::DIRECTORY)
-            && self.0.matched(path, is_directory).is_ignore()
     }
 
     /// Returns whether a file is excluded, itself or through one of its parent directories.

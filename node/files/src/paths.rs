@@ -67,6 +67,11 @@ pub fn upload_cache_dir() -> Option<PathBuf> {
     Some(caches.join("baton/uploads"))
 }
 
+/// Like [`upload_cache_dir`], unless that lies in the `source`, whose files it would change.
+pub fn upload_cache_dir_for(source: &Path) -> Option<PathBuf> {
+    upload_cache_dir().filter(|cache| path_below(source, cache).is_none())
+}
+
 /// Returns the rest of `path` if it lies below `directory`. The path need not exist.
 pub fn path_below(directory: &Path, path: &Path) -> Option<PathBuf> {
     let real_path = path

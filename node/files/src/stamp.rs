@@ -14,7 +14,7 @@ pub const SETTLE_DURATION: Duration = Duration::from_secs(2);
 
 /// At least one field changes when the file's content does. Times are pairs of seconds and
 /// nanoseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileStamp {
     pub device: u64,
     inode: u64,

@@ -19,9 +19,6 @@ use crate::exclusions::{Exclusions, FINDER_FILE, GIT_DIR};
 /// Files and directories of a release. A directory with more is most likely a mistake.
 pub const ENTRIES_MAX: usize = 1_000_000;
 
-/// Number of directories that are listed in one parallel batch.
-const DIRECTORY_BATCH_SIZE: usize = 256;
-
 /// Mode bits that the files and directories of a release may have on this host. Services run from
 /// them, often as root, so only the owner may write.
 pub const RELEASE_MODE_BITS: u32 = 0o755;
@@ -69,43 +66,44 @@ fn list_at_most(
     except: &[PathBuf],
     exclusions: &Exclusions,
 ) -> Result<SourceListing, StoreError> {
-    let mut listing = SourceListing::default();
-    let mut dirs = vec![source.to_owned()];
-    let is_excluded = |entry: &DirEntry| {
-        entry.path().strip_prefix(source).is_ok_and(|relative| {
-            relative.ends_with(GIT_DIR)
-                || relative.ends_with(FINDER_FILE)
-                || except.iter().any(|it| it == relative)
-                || exclusions.excludes(relative, entry.file_type().is_ok_and(|it| it.is_dir()))
-        })
-    };
     // Counted while the directories are read, so that the limit also bounds the memory.
     let count = AtomicUsize::new(0);
-    let should_include = |entry: &DirEntry| {
-        let is_included = !is_excluded(entry);
-        match is_included && count.fetch_add(1, Ordering::Relaxed) >= limit {
-            true => Err(StoreError::source(source, SourceError::TooManyEntries(limit))),
-            false => Ok(is_included),
-        }
-    };
-    while !dirs.is_empty() {
-        let batch = dirs.split_off(dirs.len().saturating_sub(DIRECTORY_BATCH_SIZE));
-        let entries_by_dir = parallel::map_items(&batch, |dir| read_entries(dir, should_include))?;
-        for (path, metadata) in entries_by_dir.into_iter().flatten() {
-            listing.add(source, &path, &metadata)?;
-            if metadata.is_dir() {
-                dirs.push(path);
+    let entries_by_dir = parallel::walk_breadth_first(PathBuf::new(), |parent| {
+        let (dir, mut subdirectories, mut entries) = (source.join(parent), Vec::new(), Vec::new());
+        for entry in fs::read_dir(&dir).at("list", &dir)? {
+            let entry = entry.at("list", &dir)?;
+            let (name, is_dir) = (entry.file_name(), entry.file_type().is_ok_and(|it| it.is_dir()));
+            let path = parent.join(&name);
+            if name == GIT_DIR
+                || name == FINDER_FILE
+                || except.contains(&path)
+                || exclusions.excludes(&path, is_dir)
+            {
+                continue;
+            } else if count.fetch_add(1, Ordering::Relaxed) >= limit {
+                return Err(StoreError::source(source, SourceError::TooManyEntries(limit)));
             }
+            subdirectories.extend(is_dir.then(|| path.clone()));
+            entries.push(describe_entry(source, path, &entry)?);
         }
+        entries.sort_unstable_by(|(a, _), (b, _)| a.path.cmp(&b.path));
+        Ok((subdirectories, entries))
+    })?;
+    let mut all_entries = Vec::from_iter(entries_by_dir.into_iter().flatten());
+    // This sort merges the runs that are sorted already.
+    all_entries.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
+    let (entries, stamps): (Vec<ManifestEntry>, _) = all_entries.into_iter().unzip();
+    let sizes = entries.iter().filter_map(|entry| match entry.kind {
+        EntryKind::File { size, .. } => Some(size),
+        EntryKind::Dir { .. } | EntryKind::Symlink { .. } => None,
+    });
+    match (sizes.clone().count() as u64, sizes.fold(0, u64::saturating_add)) {
+        (0, _) => Err(StoreError::source(source, SourceError::Empty)),
+        (_, size_bytes) if size_bytes > RELEASE_BYTES_MAX => {
+            Err(StoreError::source(source, SourceError::TooLarge))
+        }
+        (files, size_bytes) => Ok(SourceListing { entries, stamps, files, size_bytes }),
     }
-    if listing.files == 0 {
-        return Err(StoreError::source(source, SourceError::Empty));
-    }
-    let mut entries_with_stamps =
-        Vec::from_iter(listing.entries.drain(..).zip(listing.stamps.drain(..)));
-    entries_with_stamps.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
-    (listing.entries, listing.stamps) = entries_with_stamps.into_iter().unzip();
-    Ok(listing)
 }
 
 pub fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
@@ -118,45 +116,21 @@ pub fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok(paths)
 }
 
-/// Returns the entries of one directory that `should_include` accepts, with their metadata, sorted
-/// by name.
-fn read_entries(
-    dir: &Path,
-    should_include: impl Fn(&DirEntry) -> Result<bool, StoreError>,
-) -> Result<Vec<(PathBuf, Metadata)>, StoreError> {
-    let mut entries = Vec::new();
-    for entry in fs::read_dir(dir).at("list", dir)? {
-        let entry = entry.at("list", dir)?;
-        if should_include(&entry)? {
-            entries.push(entry);
-        }
+/// Returns the entry at the `relative` path, without chunks, and its stamp.
+fn describe_entry(
+    source: &Path,
+    relative: PathBuf,
+    entry: &DirEntry,
+) -> Result<(ManifestEntry, FileStamp), StoreError> {
+    let path = entry.path();
+    let metadata = entry.metadata().at("look at", &path)?;
+    let safe_path = SafePath::try_from(to_utf8(&path, relative)?);
+    let safe_path = safe_path.map_err(|error| StoreError::source(&path, error))?;
+    let kind = entry_kind(source, &path, &metadata)?;
+    if metadata.is_file() {
+        check_file(&path, &metadata)?;
     }
-    entries.sort_by_cached_key(DirEntry::file_name);
-    let with_metadata = |entry: &DirEntry| {
-        let path = entry.path();
-        entry.metadata().at("look at", &path).map(|metadata| (path, metadata))
-    };
-    entries.iter().map(with_metadata).collect()
-}
-
-impl SourceListing {
-    fn add(&mut self, source: &Path, path: &Path, metadata: &Metadata) -> Result<(), StoreError> {
-        let entry = ManifestEntry {
-            path: to_safe_path(source, path)?,
-            kind: entry_kind(source, path, metadata)?,
-        };
-        if let EntryKind::File { size, .. } = entry.kind {
-            check_file(path, metadata)?;
-            self.files += 1;
-            self.size_bytes = self.size_bytes.saturating_add(size);
-        }
-        if self.size_bytes > RELEASE_BYTES_MAX {
-            return Err(StoreError::source(source, SourceError::TooLarge));
-        }
-        self.entries.push(entry);
-        self.stamps.push(FileStamp::from_metadata(metadata));
-        Ok(())
-    }
+    Ok((ManifestEntry { path: safe_path, kind }, FileStamp::from_metadata(&metadata)))
 }
 
 /// Rejects a file that a release cannot carry as it is.
@@ -206,11 +180,6 @@ fn special_file_name(kind: FileType) -> &'static str {
         kind if kind.is_fifo() => "pipe",
         _ => "device",
     }
-}
-
-fn to_safe_path(source: &Path, path: &Path) -> Result<SafePath, StoreError> {
-    let relative = path.strip_prefix(source).unwrap_or(path).to_owned();
-    SafePath::try_from(to_utf8(path, relative)?).map_err(|error| StoreError::source(path, error))
 }
 
 fn to_utf8(path: &Path, part: PathBuf) -> Result<String, StoreError> {

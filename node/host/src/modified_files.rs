@@ -126,7 +126,7 @@ impl ModifiedFile {
 /// Returns whether a path is a cache that Python replaces by itself. Python trusts bytecode
 /// that has the hash of its source (PEP 552). Other bytecode has the time of its source, which
 /// differs on each server.
-pub(crate) fn is_unused_bytecode(tree: &Path, path: &Path) -> bool {
+pub fn is_unused_bytecode(tree: &Path, path: &Path) -> bool {
     let has_hash = || {
         let (file, mut flags) = (open(tree, path)?, [0; 4]);
         // Bytes 4 to 7 of a `.pyc` file hold its flags, which are zero for timestamp-based

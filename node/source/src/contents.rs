@@ -7,8 +7,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::git;
 use baton_api::fix::Fix;
@@ -19,6 +21,7 @@ use baton_files::error::{SourceError, StoreError};
 use baton_files::exclusions::Exclusions;
 use baton_files::exclusions::{FINDER_FILE, GIT_DIR};
 use baton_files::parallel;
+use baton_files::runnable::SERVICE_FILE;
 use baton_files::walk::ENTRIES_MAX;
 
 /// Prefix and size range of a pointer (git-lfs, `docs/spec.md`). Only files in that range are
@@ -46,6 +49,30 @@ pub struct DirectoryScan {
     is_too_large: bool,
     /// Files of the release.
     pub files: Vec<PathBuf>,
+    /// Those of the `files` that are Git LFS pointers.
+    pub(crate) lfs_pointers: Vec<PathBuf>,
+    pub(crate) executables: Vec<PathBuf>,
+    pub(crate) links: Vec<PathBuf>,
+}
+
+/// Spares the checks of a source a scan each. A scan holds while the directory has the same path and
+/// the same `baton.toml`.
+#[derive(Debug, Default)]
+pub(crate) struct CachedScan(Mutex<Option<(ScanKey, Arc<DirectoryScan>)>>);
+
+type ScanKey = (PathBuf, Option<Vec<u8>>);
+
+impl CachedScan {
+    pub(crate) fn get_or_scan(
+        &self,
+        directory: &Path,
+        scan: impl FnOnce(&Path) -> DirectoryScan,
+    ) -> Arc<DirectoryScan> {
+        let key = (directory.to_owned(), fs::read(directory.join(SERVICE_FILE)).ok());
+        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|(cached_key, _)| *cached_key != key);
+        Arc::clone(&cached.get_or_insert_with(|| (key, Arc::new(scan(directory)))).1)
+    }
 }
 
 impl DirectoryScan {
@@ -67,10 +94,9 @@ impl DirectoryScan {
             let entries = fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
             for entry in entries.take_while(|_| entry_count.load(Ordering::Relaxed) <= ENTRIES_MAX)
             {
-                let (path, Ok(kind)) = (parent.join(entry.file_name()), entry.file_type()) else {
-                    continue;
-                };
-                if entry.file_name() == GIT_DIR {
+                let name = entry.file_name();
+                let (path, Ok(kind)) = (parent.join(&name), entry.file_type()) else { continue };
+                if name == GIT_DIR {
                     scan.nested_git_dirs.extend((path != Path::new(GIT_DIR)).then_some(path));
                 } else if exclusions.excludes(&path, kind.is_dir()) {
                     scan.excluded.push(if kind.is_dir() { path.join("") } else { path });
@@ -78,33 +104,43 @@ impl DirectoryScan {
                     break;
                 } else if kind.is_dir() {
                     subdirectories.push(path);
-                } else if kind.is_file() && entry.file_name() != FINDER_FILE {
-                    let may_have_secrets = is_env_file(&path) || has_registry_token(&entry.path());
-                    scan.env_files.extend(may_have_secrets.then(|| path.clone()));
-                    scan.files.push(path);
+                } else if kind.is_symlink() {
+                    scan.links.push(path);
+                } else if kind.is_file() && name != FINDER_FILE {
+                    scan.add_file(path, &entry);
                 }
             }
             Ok::<_, ()>((subdirectories, scan))
         });
         let is_too_large = entry_count.into_inner() > ENTRIES_MAX;
         let mut merged_scan = Self { is_too_large, ..Self::default() };
-        for Self { env_files, nested_git_dirs, excluded, files, .. } in
-            partial_scans.unwrap_or_default()
-        {
-            merged_scan.env_files.extend(env_files);
-            merged_scan.nested_git_dirs.extend(nested_git_dirs);
-            merged_scan.excluded.extend(excluded);
-            merged_scan.files.extend(files);
+        for scan in partial_scans.unwrap_or_default() {
+            merged_scan.env_files.extend(scan.env_files);
+            merged_scan.nested_git_dirs.extend(scan.nested_git_dirs);
+            merged_scan.excluded.extend(scan.excluded);
+            merged_scan.files.extend(scan.files);
+            merged_scan.lfs_pointers.extend(scan.lfs_pointers);
+            merged_scan.executables.extend(scan.executables);
+            merged_scan.links.extend(scan.links);
         }
         merged_scan
     }
 
-    /// Returns the files that are Git LFS pointers. Costs at least one system call per file.
-    pub fn lfs_pointers(&self, directory: &Path) -> Vec<PathBuf> {
-        let path_if_pointer = |path: &PathBuf| {
-            Ok::<_, ()>(is_lfs_pointer(&directory.join(path)).then(|| path.clone()))
-        };
-        parallel::map_items(&self.files, path_if_pointer).into_iter().flatten().flatten().collect()
+    pub(crate) fn of_files(files: Vec<PathBuf>) -> Self {
+        Self { files, ..Self::default() }
+    }
+
+    fn add_file(&mut self, path: PathBuf, entry: &fs::DirEntry) {
+        if is_env_file(&path) || (path.ends_with(".npmrc") && has_registry_token(&entry.path())) {
+            self.env_files.push(path.clone());
+        }
+        if let Ok(metadata) = entry.metadata() {
+            if LFS_POINTER_BYTES.contains(&metadata.len()) && is_lfs_pointer(&entry.path()) {
+                self.lfs_pointers.push(path.clone());
+            }
+            self.executables.extend((metadata.mode() & 0o100 != 0).then(|| path.clone()));
+        }
+        self.files.push(path);
     }
 
     /// Returns a line that lists the excluded paths, top-level ones first; `None` if nothing is
@@ -149,9 +185,8 @@ fn has_registry_token(file: &Path) -> bool {
         line.split_once('=')
             .is_some_and(|(key, value)| key.contains("_auth") && !value.contains("${"))
     };
-    file.ends_with(".npmrc")
-        && baton_files::text_file::read(file, NPMRC_BYTES_MAX)
-            .is_ok_and(|text| text.lines().any(has_token))
+    baton_files::text_file::read(file, NPMRC_BYTES_MAX)
+        .is_ok_and(|text| text.lines().any(has_token))
 }
 
 fn is_vendored(path: &Path) -> bool {
@@ -160,17 +195,15 @@ fn is_vendored(path: &Path) -> bool {
 
 /// Returns the problems of a directory that is released without a build, and without the `ignored`
 /// paths.
-pub fn check(directory: &Path, ignored: &BTreeSet<PathBuf>) -> Vec<Problem> {
-    let mut contents = DirectoryScan::new(directory);
-    for paths in [&mut contents.files, &mut contents.env_files, &mut contents.nested_git_dirs] {
-        paths.retain(|path| !path.ancestors().any(|it| ignored.contains(it)));
-    }
-    if contents.is_too_large {
+pub fn check(directory: &Path, scan: &DirectoryScan, ignored: &BTreeSet<PathBuf>) -> Vec<Problem> {
+    if scan.is_too_large {
         let error = StoreError::source(directory, SourceError::TooManyEntries(ENTRIES_MAX));
         return vec![ProblemKind::Source.blocker(error)];
     }
-    let pointers = contents.lfs_pointers(directory);
-    let DirectoryScan { mut env_files, nested_git_dirs, .. } = contents;
+    let is_released = |path: &&PathBuf| !path.ancestors().any(|it| ignored.contains(it));
+    let [pointers, mut env_files, nested_git_dirs] =
+        [&scan.lfs_pointers, &scan.env_files, &scan.nested_git_dirs]
+            .map(|paths| Vec::from_iter(paths.iter().filter(is_released).cloned()));
     let (vendored_pointers, project_pointers): (Vec<_>, _) =
         pointers.into_iter().partition(|path| is_vendored(path));
     let (unfetched_pointers, plain_text_pointers) = git::split_by_lfs(directory, project_pointers);
@@ -223,13 +256,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn scan_is_repeated_only_after_a_change_of_the_definition() {
+        let (directory, cache) = (tempfile::tempdir().unwrap(), CachedScan::default());
+        let scan = || cache.get_or_scan(directory.path(), DirectoryScan::new);
+        fs::write(directory.path().join("notes"), "").unwrap();
+        assert!(Arc::ptr_eq(&scan(), &scan()));
+        fs::write(directory.path().join(SERVICE_FILE), "exclude = ['notes']").unwrap();
+        assert_eq!(scan().excluded, [Path::new("notes")]);
+    }
+
+    #[test]
     fn npmrc_gets_a_warning_only_with_a_token_in_it() {
         let directory = tempfile::tempdir().unwrap();
         let warnings = |value: &str| {
             let line = format!("//npm.example/:_authToken={value}");
             fs::write(directory.path().join(".npmrc"), line).unwrap();
+            let scan = DirectoryScan::new(directory.path());
             String::from_iter(
-                check(directory.path(), &BTreeSet::new()).into_iter().map(|it| it.problem),
+                check(directory.path(), &scan, &BTreeSet::new()).into_iter().map(|it| it.problem),
             )
         };
         assert_eq!(warnings("${NPM_TOKEN}"), "");

@@ -30,12 +30,14 @@ pub(crate) mod working_copy;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use asset::AssetOptions;
-use baton_base::id::{GroupName, Version};
+use baton_base::id::{ChunkHash, GroupName, Version};
 use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
 pub use checkouts::{CHECKOUTS_DIR, CheckoutDir, temporary_directory};
+use contents::{CachedScan, DirectoryScan};
 use git::{Checkout, Repository};
 use image::ImageOptions;
 
@@ -65,6 +67,9 @@ pub struct ReleaseSource {
     pub source_kind: SourceKind,
     /// Paths of a project that stay out because git ignores them.
     ignored: BTreeSet<PathBuf>,
+    /// Upload of a plain release that has not been unpacked. `path` is an empty directory then.
+    pub packed_upload: Option<ChunkHash>,
+    scan: CachedScan,
     /// Keeps the temporary directory alive until the release is packed.
     _checkout: Option<CheckoutDir>,
 }
@@ -79,19 +84,10 @@ impl ReleaseSource {
             path = typed_path;
         }
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
-        Ok(Self {
-            path,
-            origin,
-            version: None,
-            is_commit: false,
-            source_kind: SourceKind::Project,
-            ignored: BTreeSet::new(),
-            _checkout: None,
-        })
+        Ok(Self { origin, ..Self::new(path) })
     }
 
-    /// Returns a source whose `path` lies in a temporary directory, which is deleted with it.
-    pub fn in_checkout(checkout: CheckoutDir, path: PathBuf) -> Self {
+    fn new(path: PathBuf) -> Self {
         Self {
             path,
             origin: None,
@@ -99,8 +95,26 @@ impl ReleaseSource {
             is_commit: false,
             source_kind: SourceKind::Project,
             ignored: BTreeSet::new(),
-            _checkout: Some(checkout),
+            packed_upload: None,
+            scan: CachedScan::default(),
+            _checkout: None,
         }
+    }
+
+    /// Returns a source whose `path` lies in a temporary directory, which is deleted with it.
+    pub fn in_checkout(checkout: CheckoutDir, path: PathBuf) -> Self {
+        Self { _checkout: Some(checkout), ..Self::new(path) }
+    }
+
+    /// Lets an empty directory stand for the `files` of an upload, of which the daemon makes a plain release.
+    pub fn with_packed_upload(self, upload: ChunkHash, files: Vec<PathBuf>) -> Self {
+        self.scan.get_or_scan(&self.path, |_| DirectoryScan::of_files(files));
+        Self { packed_upload: Some(upload), source_kind: SourceKind::Plain, ..self }
+    }
+
+    /// Returns what the directory contains. Does blocking I/O the first time.
+    pub fn scan(&self) -> Arc<DirectoryScan> {
+        self.scan.get_or_scan(&self.path, DirectoryScan::new)
     }
 
     /// Takes over the files that another process has prepared for a build, so that they outlast it.
@@ -113,15 +127,7 @@ impl ReleaseSource {
         let path = checkout.path().join("files");
         std::fs::rename(files, &path)
             .map_err(|error| CommandError::error(format!("{}: {error}", files.display())))?;
-        Ok(Self {
-            path,
-            origin,
-            version,
-            is_commit: true,
-            source_kind: SourceKind::Project,
-            ignored: BTreeSet::new(),
-            _checkout: Some(checkout),
-        })
+        Ok(Self { origin, version, is_commit: true, ..Self::in_checkout(checkout, path) })
     }
 
     /// Switches to a container image, if the options name one or the directory contains an image
@@ -134,7 +140,7 @@ impl ReleaseSource {
         context: &ClientContext,
         options: &ImageOptions,
         group: Option<&GroupName>,
-        server_architecture: impl Future<Output = Option<String>>,
+        server_architecture: impl Future<Output = Result<Option<String>, CommandError>>,
     ) -> Result<Self, CommandError> {
         let bundled_archive =
             find_archive(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
@@ -163,15 +169,7 @@ impl ReleaseSource {
         let version = self.version.or(Some(
             image::add_to_release(name, options.engine, &path, server_architecture).await?,
         ));
-        Ok(Self {
-            path,
-            origin: self.origin,
-            version,
-            is_commit: false,
-            source_kind: SourceKind::Project,
-            ignored: BTreeSet::new(),
-            _checkout: Some(directory),
-        })
+        Ok(Self { origin: self.origin, version, ..Self::in_checkout(directory, path) })
     }
 
     /// Prints the [problems](Self::problems) of the files, and refuses them if one blocks.
@@ -191,7 +189,7 @@ impl ReleaseSource {
         } else if !self.path.is_dir() {
             return Vec::from_iter(artifact::check_file(&self.path));
         }
-        let mut problems = contents::check(&self.path, &self.ignored);
+        let mut problems = contents::check(&self.path, &self.scan(), &self.ignored);
         problems.extend(self.needed_but_ignored());
         if self.is_directory_without_definition() {
             problems.extend(artifact::check_writers(&self.path));
@@ -264,8 +262,10 @@ impl ReleaseSource {
         } else {
             (self.path.clone(), PathBuf::new())
         };
+        let is_taken_as_it_is = !should_build && !self.is_commit && project_dir.is_dir();
+        let mut omitted_paths =
+            if is_taken_as_it_is { self.scan().excluded.clone() } else { Vec::new() };
         let source = self.with_build(context, should_build, asset)?;
-        let mut omitted_paths = Vec::new();
         if is_copied {
             let ignored_paths = working_copy::WorkingCopy::new(&project_dir)
                 .and_then(|mut it| it.add_included(&member).and_then(|_| it.ignored_paths()))
@@ -279,8 +279,6 @@ impl ReleaseSource {
                 std::fs::remove_file(source.path.join(&path)).map_err(CommandError::error)?;
                 omitted_paths.push(path);
             }
-        } else if !source.is_commit && project_dir.is_dir() {
-            omitted_paths = contents::DirectoryScan::new(&project_dir).excluded;
         }
         if !omitted_paths.is_empty() {
             context.print_progress(|| {
@@ -293,7 +291,7 @@ impl ReleaseSource {
 
     /// Warns about files that work only on macOS.
     pub fn warn_about_macos_files(&self, context: &ClientContext) {
-        macos::warnings(&self.path)
+        macos::warnings(&self.path, &self.scan())
             .iter()
             .for_each(|warning| context.console.warn(&format!("warning: {warning}")));
     }
@@ -357,15 +355,7 @@ impl ReleaseSource {
         let directory = temporary_directory()?;
         let (path, checkout) = asset.fetch(context, repository, name, directory.path())?;
         let (origin, version) = (Some(checkout.origin), Some(checkout.version));
-        Ok(Self {
-            path,
-            origin,
-            version,
-            is_commit: false,
-            source_kind: SourceKind::Project,
-            ignored: BTreeSet::new(),
-            _checkout: Some(directory),
-        })
+        Ok(Self { origin, version, ..Self::in_checkout(directory, path) })
     }
 
     fn check_out(context: &ClientContext, repository: &Repository) -> Result<Self, CommandError> {
@@ -379,15 +369,7 @@ impl ReleaseSource {
         warning.inspect(|warning| context.console.warn(&format!("warning: {warning}")));
         context.print_progress(|| format!("commit {} by {}", origin.commit, origin.author));
         let (origin, version) = (Some(origin), Some(version));
-        Ok(Self {
-            path,
-            origin,
-            version,
-            is_commit: true,
-            source_kind: SourceKind::Project,
-            ignored: BTreeSet::new(),
-            _checkout: Some(checkout),
-        })
+        Ok(Self { origin, version, is_commit: true, ..Self::in_checkout(checkout, path) })
     }
 }
 

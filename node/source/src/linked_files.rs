@@ -30,13 +30,9 @@ impl ReleaseSource {
         if self._checkout.is_some() || !self.is_directory_without_definition() {
             return Ok(self);
         }
-        let error = |error| CommandError::refused(format!("{}: {error}", self.path.display()));
-        let entries = list(&self.path).map_err(error)?;
-        let is_followed = |(path, kind): &&(PathBuf, fs::FileType)| {
-            kind.is_symlink() && leads_out(&self.path, path) && !self.path.join(path).is_dir()
-        };
-        let links =
-            Vec::from_iter(entries.iter().filter(is_followed).map(|(path, _)| path.clone()));
+        let is_followed =
+            |link: &&PathBuf| leads_out(&self.path, link) && !self.path.join(link).is_dir();
+        let links = Vec::from_iter(self.scan().links.iter().filter(is_followed).cloned());
         if links.is_empty() || !takes_plain_release.await {
             return Ok(self);
         }
@@ -49,7 +45,9 @@ impl ReleaseSource {
         });
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
-        mirror(&self.path, &entries, &path).map_err(error)?;
+        list(&self.path)
+            .and_then(|entries| mirror(&self.path, &entries, &path))
+            .map_err(|error| CommandError::refused(format!("{}: {error}", self.path.display())))?;
         Ok(Self { path, source_kind: SourceKind::Plain, _checkout: Some(checkout), ..self })
     }
 }

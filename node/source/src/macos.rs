@@ -3,10 +3,8 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use baton_files::parallel;
 use icu_normalizer::ComposingNormalizerBorrowed;
 
 use crate::contents::{DirectoryScan, summarize_paths};
@@ -19,16 +17,16 @@ const LIBRARY_EXTENSIONS: [&str; 4] = ["node", "so", "dylib", "bundle"];
 const PREBUILDS_DIR: &str = "prebuilds";
 
 /// Returns the warnings about a directory that is to be uploaded.
-pub fn warnings(directory: &Path) -> Vec<String> {
-    let mut files = DirectoryScan::new(directory).files;
-    let path_if_macos_binary = |path: &PathBuf| {
-        let is_foreign =
-            path.iter().all(|it| it != PREBUILDS_DIR) && is_mach_o(&directory.join(path));
-        Ok::<_, ()>(is_foreign.then(|| path.clone()))
+pub fn warnings(directory: &Path, scan: &DirectoryScan) -> Vec<String> {
+    let is_library = |path: &&PathBuf| {
+        path.extension().is_some_and(|it| LIBRARY_EXTENSIONS.iter().any(|known| it == *known))
     };
-    let binaries = Vec::from_iter(
-        parallel::map_items(&files, path_if_macos_binary).into_iter().flatten().flatten(),
-    );
+    let others = scan.executables.iter().filter(|path| !is_library(path));
+    let candidates = scan.files.iter().filter(is_library).chain(others);
+    let is_foreign = |path: &&PathBuf| {
+        path.iter().all(|it| it != PREBUILDS_DIR) && is_mach_o(&directory.join(path))
+    };
+    let binaries = Vec::from_iter(candidates.filter(is_foreign).cloned());
     let binaries_warning = (!binaries.is_empty()).then(|| {
         format!(
             "these programs are for macOS, and do not run on the servers: {}. Let git ignore them, and let a [build] in baton.toml make \
@@ -36,9 +34,11 @@ pub fn warnings(directory: &Path) -> Vec<String> {
             summarize_paths(&binaries)
         )
     });
-    files.retain(|path| {
-        !ComposingNormalizerBorrowed::new_nfc().is_normalized(&path.to_string_lossy())
-    });
+    let is_decomposed = |path: &&PathBuf| {
+        let name = path.to_string_lossy();
+        !name.is_ascii() && !ComposingNormalizerBorrowed::new_nfc().is_normalized(&name)
+    };
+    let files = Vec::from_iter(scan.files.iter().filter(is_decomposed).cloned());
     let names_warning = (!files.is_empty()).then(|| {
         format!(
             "these names are in decomposed Unicode, as macOS writes them: {}. A server does not find them under the name that a person \
@@ -51,15 +51,10 @@ pub fn warnings(directory: &Path) -> Vec<String> {
 
 /// Recognizes a binary for one architecture (`mach-o/loader.h`) or for several (`mach-o/fat.h`).
 fn is_mach_o(path: &Path) -> bool {
-    let is_candidate = path
-        .extension()
-        .is_some_and(|extension| LIBRARY_EXTENSIONS.iter().any(|it| extension == *it))
-        || path.metadata().is_ok_and(|it| it.mode() & 0o100 != 0);
     let mut first_bytes = [0; 8];
     // A Java class file has the same magic number as a fat binary. In place of the number of
     // architectures, it has a version of 45 or more.
-    is_candidate
-        && File::open(path).and_then(|mut it| it.read_exact(&mut first_bytes)).is_ok()
+    File::open(path).and_then(|mut it| it.read_exact(&mut first_bytes)).is_ok()
         && matches!(
             first_bytes,
             [0xce | 0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe | 0xbf, 0, 0, 0, 1..45]
@@ -77,15 +72,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let write =
             |path: &str, bytes: &[u8]| fs::write(directory.path().join(path), bytes).unwrap();
+        let warnings = || warnings(directory.path(), &DirectoryScan::new(directory.path()));
         fs::create_dir(directory.path().join("prebuilds")).unwrap();
         write("prebuilds/darwin.node", b"\xcf\xfa\xed\xfe\x0c\0\0\x01");
         write("java.bundle", b"\xca\xfe\xba\xbe\0\0\0\x3d");
         write("größe.so", b"\x7fELF\x02\x01\x01\0");
-        assert_eq!(warnings(directory.path()), [""; 0]);
+        assert_eq!(warnings(), [""; 0]);
         write("sharp.node", b"\xcf\xfa\xed\xfe\x0c\0\0\x01");
         write("universal.so", b"\xca\xfe\xba\xbe\0\0\0\x02");
         write("cafe\u{301}.png", b"");
-        let [programs, names] = warnings(directory.path()).try_into().unwrap();
+        let [programs, names] = warnings().try_into().unwrap();
         insta::assert_snapshot!(programs, @"these programs are for macOS, and do not run on the servers: sharp.node, universal.so. Let git ignore them, and let a [build] in baton.toml make them on a server: baton new");
         insta::assert_snapshot!(names, @"these names are in decomposed Unicode, as macOS writes them: café.png. A server does not find them under the name that a person types. To rename them: convmv -r -f utf8 -t utf8 --nfc --notest .");
     }

@@ -64,8 +64,15 @@ pub struct SeedSpec {
     /// Job whose key signs the release, instead of the key of this server.
     pub job: Option<BuildJob>,
     pub source_kind: SourceKind,
-    /// Signed release to import. `source` then only names it in messages.
-    pub upload: Option<Arc<UploadedRelease>>,
+    /// If there is one, `source` only names it in messages.
+    pub upload: Option<SeededUpload>,
+}
+
+#[derive(Clone, Debug)]
+pub enum SeededUpload {
+    Release(Arc<UploadedRelease>),
+    /// Plain files from an admin, by the hash of their list. This server signs their release.
+    Files(baton_base::id::ChunkHash),
 }
 
 #[derive(Debug)]

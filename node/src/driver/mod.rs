@@ -35,7 +35,7 @@ mod uploads;
 pub use connectivity::Connectivity;
 pub use error::NodeError;
 pub(crate) use handle::LEADER_QUERY_TIMEOUT;
-pub use handle::{NodeHandle, SeedError, SeedSpec, SeededRelease, UploadedRelease};
+pub use handle::{NodeHandle, SeedError, SeedSpec, SeededRelease, SeededUpload, UploadedRelease};
 pub use requests::{QueryHandler, QueryReply};
 pub(crate) use scrub::ScrubHandle;
 

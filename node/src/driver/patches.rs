@@ -1,11 +1,10 @@
 //! Makes and applies [patches](baton_mesh::patch) with the chunks in the store. All of it does
 //! blocking I/O, and none of it writes to the disk.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_files::error::StoreError;
 use baton_host::priority::spawn_low_priority;
@@ -80,8 +79,8 @@ impl PatchMaker {
         // A chunk that stays is nobody's predecessor, and does not travel. The pieces of a manifest
         // all travel, and an unchanged one becomes a patch of a few bytes.
         let only_in = |chunks: &[ChunkRef], others: &[ChunkRef]| {
-            let others =
-                others.iter().filter(|_| object.part == ReleasePart::Content).collect_set();
+            let others = others.iter().filter(|_| object.part == ReleasePart::Content);
+            let others = HashSet::<_>::from_iter(others);
             Vec::from_iter(
                 (0..)
                     .zip(chunks)

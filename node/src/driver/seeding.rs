@@ -5,13 +5,15 @@
 //! directory is still being read.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use baton_base::id::Sequence;
-use baton_base::id::{MeshId, NodeId};
+use baton_base::id::{ChunkHash, MeshId, NodeId};
 use baton_base::level::Level;
 use baton_host::priority::run_at_low_priority;
+use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::node::{Input, Node};
@@ -21,10 +23,11 @@ use baton_release::portion::{Portion, PortionEvent};
 use baton_release::trust::release::{self, ReleaseError};
 use baton_rollout::agent::releases::StoreEvent;
 use baton_rollout::cluster::event::CommandRejection;
+use baton_upload::UploadReceiver;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
-use super::handle::{SeedError, SeedSpec, SeededRelease};
+use super::handle::{SeedError, SeedSpec, SeededRelease, SeededUpload};
 use super::pack_progress::PackTracker;
 use super::storage::{contents, contents_of};
 use baton_files::error::IoContext as _;
@@ -34,7 +37,8 @@ use baton_host::build_job::BuildJob;
 use baton_host::clock;
 use baton_host::config::UnitConfig;
 use baton_host::store::{
-    PackProgress, PackRequest, PackedRelease, PortionSink, ReleaseFile, Store,
+    PackProgress, PackRequest, PackedRelease, PortionSink, ReleaseDescription, ReleaseFile, Store,
+    release_file_head,
 };
 use baton_host::versions;
 use baton_service::container::ContainerEngines;
@@ -100,13 +104,16 @@ impl SeedTasks {
         tokio::task::spawn_blocking(move || {
             context.wait_for_free_space(required_free_bytes);
             let on_progress = |progress| packing.update(&seed.source, progress);
-            let result =
-                run_at_low_priority(|| match seed.upload.is_none() && seed.source.is_dir() {
-                    true => context.pack(&seed, &on_progress, &|event| {
-                        drop(events.send(SeedEvent::Store(event)))
-                    }),
-                    false => context.import(&seed),
-                });
+            let result = run_at_low_priority(|| match &seed.upload {
+                Some(SeededUpload::Files(list)) => context.sign_upload(&seed, *list, &on_progress),
+                Some(SeededUpload::Release(upload)) => {
+                    let file = ReleaseFile::from_head(upload.head.clone())?;
+                    context.import(file, &|chunk| upload.chunks.read(chunk))
+                }
+                None if seed.source.is_dir() => context
+                    .pack(&seed, &on_progress, &|event| drop(events.send(SeedEvent::Store(event)))),
+                None => context.import_file(&seed),
+            });
             if let Ok(seeded) = &result {
                 context.engines.load(&context.store, seeded.header.id());
             }
@@ -366,33 +373,74 @@ impl SeedContext {
             }
         })?;
         self.check_level(&packed.signed).inspect_err(|_| self.store.forget_packed(packed.id))?;
-        if is_signed(&packed) {
-            return Ok(SeededRelease { header: packed.signed, already_staged: packed.was_staged });
-        }
-        let signed = publisher.sign_frame(packed.signed.bytes);
-        let header =
-            self.store.set_signatures(packed.id, signed.signatures).inspect_err(withdraw)?;
+        let header = self.ensure_signed(publisher, packed.signed).inspect_err(withdraw)?;
         Ok(SeededRelease { header, already_staged: packed.was_staged })
     }
 
-    /// Imports a release that was signed elsewhere. It is written to disk only if the mesh trusts
-    /// it.
-    fn import(&self, seed: &SeedSpec) -> Result<SeededRelease, SeedError> {
+    /// Makes a signed release of an admin's upload, and writes only the files that have changed.
+    fn sign_upload(
+        &self,
+        seed: &SeedSpec,
+        list: ChunkHash,
+        on_progress: &(dyn Fn(PackProgress) + Sync),
+    ) -> Result<SeededRelease, SeedError> {
+        let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
+        let (entries, chunks) = UploadReceiver::for_admins(self.store.root())
+            .and_then(|receiver| receiver.packed_files(list))
+            .map_err(|error| SeedError::Source(error.message))?;
+        let release = ReleaseDescription::of_entries(&self.pack_request(seed)?, entries)?;
+        let credential = self.credentials.newest(publisher.credential());
+        release::check_publisher(credential, &release.header.service)?;
+        let signed = publisher.sign_frame(release.header_frame());
+        self.check_level(&signed)?;
+        let file = ReleaseFile::from_head(release_file_head(&signed, &release.frame, None))?;
+        let (files, bytes) = (release.header.file_count, release.header.size_bytes);
+        let written_bytes = AtomicU64::new(0);
+        let find_chunk = |chunk: ChunkRef| {
+            let bytes_done = written_bytes.fetch_add(chunk.len.into(), Ordering::Relaxed);
+            let files_done = (files as f64 * bytes_done as f64 / bytes as f64) as u64;
+            on_progress(PackProgress { files_done, files, bytes_done, bytes });
+            chunks.read(chunk)
+        };
+        let (header, already_staged) =
+            self.store.import(file, &self.known_releases, false, &find_chunk)?;
+        Ok(SeededRelease { header: self.ensure_signed(publisher, header)?, already_staged })
+    }
+
+    /// Signs a staged release, unless the mesh trusts its signature. The signer of a known version may
+    /// have been revoked.
+    fn ensure_signed(
+        &self,
+        publisher: &Signer,
+        signed: SignedHeader,
+    ) -> Result<SignedHeader, StoreError> {
+        if release::verify(&signed, self.mesh, &self.credentials).is_ok() {
+            return Ok(signed);
+        }
+        self.store.set_signatures(signed.id(), publisher.sign_frame(signed.bytes).signatures)
+    }
+
+    fn import_file(&self, seed: &SeedSpec) -> Result<SeededRelease, SeedError> {
         let path = seed.source.display();
         if seed.service.is_some() || seed.version.is_some() {
             let text = format!("{path} was signed with its service and version; do not name them");
             return Err(SeedError::Source(text));
         }
-        let file = match &seed.upload {
-            Some(upload) => ReleaseFile::from_head(upload.head.clone())?,
-            None => ReleaseFile::open(&seed.source)?,
-        };
-        let find_chunk = |chunk| seed.upload.as_ref()?.chunks.read(chunk);
+        self.import(ReleaseFile::open(&seed.source)?, &|_| None)
+    }
+
+    /// Imports a release that was signed elsewhere. It is written to disk only if the mesh trusts
+    /// it.
+    fn import(
+        &self,
+        file: ReleaseFile,
+        find_chunk: &(dyn Fn(ChunkRef) -> Option<Vec<u8>> + Sync),
+    ) -> Result<SeededRelease, SeedError> {
         self.check_level(&file.signed)?;
         release::verify(&file.signed, self.mesh, &self.credentials)
             .and_then(|trusted| trusted.check_time(clock::wall()))?;
         let (header, was_staged) =
-            self.store.import(file, &self.known_releases, self.has_adopted_unit(), &find_chunk)?;
+            self.store.import(file, &self.known_releases, self.has_adopted_unit(), find_chunk)?;
         Ok(SeededRelease { header, already_staged: was_staged })
     }
 }

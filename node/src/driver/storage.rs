@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use baton_base::id::ReleaseId;
+use baton_host::priority::run_at_low_priority;
 use baton_host::priority::spawn_low_priority;
 use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_release::manifest::Manifest;
@@ -203,7 +204,7 @@ fn retire(store: &Arc<Store>, keep: &BTreeSet<ReleaseId>) {
     let warn = |error: &StoreError| tracing::warn!(%error, "removing releases");
     if !store.retire(keep).inspect_err(warn).is_ok_and(|it| it.is_empty()) {
         let store = Arc::clone(store);
-        std::thread::spawn(move || store.recycle().inspect_err(warn));
+        std::thread::spawn(move || run_at_low_priority(|| store.recycle().inspect_err(warn)));
     }
 }
 

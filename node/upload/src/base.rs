@@ -4,7 +4,7 @@
 //! A base comes from the client's own earlier uploads, or from the newest release of a service that it may
 //! release. So a key learns nothing about another service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::{Arc, PoisonError};
 
@@ -102,8 +102,8 @@ impl UploadReceiver {
             Some((self.decode_files(&bytes).ok()?.entries, false))
         });
         let (names, chunks) = (
-            BTreeSet::from_iter(entries.iter().map(name)),
-            BTreeSet::from_iter(chunks_of(entries)),
+            HashSet::<_>::from_iter(entries.iter().map(name)),
+            HashSet::<_>::from_iter(chunks_of(entries)),
         );
         let scored = releases.chain(uploads).map(|(old_entries, is_release)| {
             let is_successor = service.is_some() || (old_entries.len(), entries.len()) == (1, 1);

@@ -5,6 +5,7 @@
 //! Every file is verified when it is read. So nothing needs an fsync, and the directory may be
 //! deleted at any time.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -85,7 +86,11 @@ impl UploadCache {
     pub(crate) fn open(directory: &Path, kind: CacheKind) -> Result<Self, CommandError> {
         [directory, &directory.join("chunks")]
             .iter()
-            .try_for_each(|directory| FileAccess::Private.ensure_directory(directory))
+            .try_for_each(|directory| {
+                FileAccess::Private.ensure_directory(directory)?;
+                // A CI system restores a cache with modes of its own.
+                FileAccess::Private.restrict_directory(directory)
+            })
             .map_err(|error| CommandError::error(format!("{}: {error}", directory.display())))?;
         Ok(Self { directory: directory.to_owned(), kind })
     }
@@ -150,7 +155,7 @@ impl UploadCache {
     }
 
     pub(crate) fn remove(&self, hash: ChunkHash) {
-        // Most chunks of an update have never been here.
+        // A concurrent upload may have deleted it already.
         let _ = fs::remove_file(self.path(hash));
     }
 
@@ -212,20 +217,32 @@ impl UploadCache {
     /// Deletes old chunks until the cache has its usual size, but keeps recently used ones. Returns
     /// the remaining size.
     pub(crate) fn trim(&self, now: SystemTime) -> io::Result<u64> {
+        self.trim_except(now, (&HashSet::new(), 0))
+    }
+
+    /// Like [`Self::trim`], but leaves alone the `needed` chunks, which take `needed_bytes`.
+    pub(crate) fn trim_except(
+        &self,
+        now: SystemTime,
+        (needed, needed_bytes): (&HashSet<ChunkHash>, u64),
+    ) -> io::Result<u64> {
         let max_bytes = match self.kind {
             CacheKind::Admins | CacheKind::SourcesOfKey => CACHE_BYTES_MAX,
             CacheKind::ReleasesOfKey => RELEASE_CACHE_BYTES_MAX,
             CacheKind::Client => CLIENT_BYTES_MAX,
         };
         let files = fs::read_dir(self.directory.join("chunks"))?.flatten().filter_map(|entry| {
-            let file = entry.metadata().ok()?;
+            let hash = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            let file =
+                hash.is_none_or(|it| !needed.contains(&it)).then(|| entry.metadata().ok())??;
             Some((
                 now.duration_since(file.modified().ok()?).unwrap_or_default(),
                 file.len().max(FILE_BYTES_MIN),
                 entry.path(),
             ))
         });
-        let (mut files, mut total_bytes, mut kept_bytes) = (Vec::from_iter(files), 0, 0);
+        let (mut files, mut total_bytes, mut kept_bytes) =
+            (Vec::from_iter(files), needed_bytes, needed_bytes);
         files.sort();
         for (age, size, path) in files {
             total_bytes += size;

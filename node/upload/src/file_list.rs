@@ -1,7 +1,7 @@
 //! The list of an upload that is not a signed release: how it is made from a source, and how the
 //! source is made from it again.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -9,14 +9,17 @@ use std::path::{Path, PathBuf};
 
 use baton_api::exit::CommandError;
 use baton_api::view::format_bytes;
-use baton_base::id::Version;
+use baton_base::id::{ChunkHash, Version};
+use baton_base::path::PathError;
 use baton_files::access::FileAccess;
+use baton_files::error::{IoContext as _, StoreError};
 use baton_files::exclusions::Exclusions;
 use baton_files::runnable::SERVICE_FILE;
 use baton_files::{parallel, walk};
-use baton_host::store::with_chunks;
+use baton_host::store::{RELEASE_FILE_MAGIC, chunk_directory, with_chunks};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::chunker::ChunkParams;
+use baton_release::header::SourceKind;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 use baton_release::origin::Origin;
 use baton_source::{ReleaseSource, definition, temporary_directory};
@@ -52,52 +55,81 @@ impl FileList {
     /// Reads and chunks the files of a source. Also returns the path of each entry.
     pub fn from_source(source: &ReleaseSource) -> Result<(Self, Vec<PathBuf>), CommandError> {
         let root = &source.path;
-        let single_file = |name: &str, path: PathBuf| {
+        let single_file = |name: &str, path: &Path| {
+            let metadata = path.metadata().at("look at", path)?;
             // A private file stays private on the servers.
-            let mode = path
-                .metadata()
-                .map_or(0o644, |it| it.permissions().mode() & walk::RELEASE_MODE_BITS);
-            let kind = EntryKind::File { mode, size: 0, chunks: Vec::new() };
-            let entry = ManifestEntry { path: name.parse().map_err(CommandError::error)?, kind };
-            Ok::<_, CommandError>((entry, path))
+            let mode = metadata.permissions().mode() & walk::RELEASE_MODE_BITS;
+            let kind = EntryKind::File { mode, size: metadata.len(), chunks: Vec::new() };
+            let name = name.parse().map_err(|error: PathError| StoreError::source(path, error))?;
+            let params = ChunkParams::for_size(metadata.len());
+            with_chunks(&ManifestEntry { path: name, kind }, path, params)
         };
-        let list_files = |exclusions: &Exclusions| {
-            let entries = walk::list(root, &[], exclusions).map_err(CommandError::refused)?.entries;
-            let with_path = |entry: ManifestEntry| (entry.clone(), root.join(entry.path.as_str()));
-            Ok::<_, CommandError>(Vec::from_iter(entries.into_iter().map(with_path)))
+        let kind = match source.source_kind {
+            _ if !root.is_dir() => UploadKind::File,
+            _ if source.is_commit => UploadKind::Sources,
+            SourceKind::Plain => UploadKind::Plain,
+            SourceKind::Project => UploadKind::Directory,
         };
-        let (kind, mut files) = match (root.is_dir(), source.is_commit) {
-            (false, _) => {
+        let entries = match kind {
+            UploadKind::File => {
                 let name = root.file_name().unwrap_or_default().to_string_lossy();
-                (UploadKind::File, vec![single_file(&name, root.clone())?])
+                single_file(&name, root).map(|entry| vec![entry])
             }
             // No exclusions yet: `exclude` applies to the build's output.
-            (true, true) => (UploadKind::Sources, list_files(&Exclusions::default())?),
-            (true, false) => {
-                let exclusions = Exclusions::load(root).map_err(CommandError::refused)?;
-                let kind = if source.source_kind.is_plain() {
-                    UploadKind::Plain
-                } else {
-                    UploadKind::Directory
-                };
-                (kind, list_files(&exclusions)?)
+            UploadKind::Sources => {
+                chunk_directory(root, || walk::list(root, &[], &Exclusions::default()))
             }
+            UploadKind::Directory | UploadKind::Plain => {
+                chunk_directory(root, || walk::list(root, &[], &Exclusions::load(root)?))
+            }
+        };
+        let mut entries = entries.map_err(CommandError::refused)?;
+        let mut paths = match kind {
+            UploadKind::File => vec![root.clone()],
+            _ => Vec::from_iter(entries.iter().map(|entry| root.join(entry.path.as_str()))),
         };
         if let Some(path) =
             definition::inherited_definition_path(root).filter(|_| kind == UploadKind::Directory)
         {
-            files.push(single_file(SERVICE_FILE, path)?);
+            entries.push(single_file(SERVICE_FILE, &path).map_err(CommandError::refused)?);
+            paths.push(path);
         }
-        let entries = parallel::map_items(&files, |(entry, path)| {
-            with_chunks(entry, path, ChunkParams::SMALL)
-        });
         let (origin, version) = (source.origin.clone(), source.version.clone());
-        let list = Self { entries: entries.map_err(CommandError::refused)?, kind, origin, version };
-        Ok((list, files.into_iter().map(|(_, path)| path).collect()))
+        Ok((Self { entries, kind, origin, version }, paths))
+    }
+
+    /// Returns whether the files make a plain release as they are. Any doubt is left to the checks of the
+    /// unpacked files. `read` returns a chunk.
+    pub fn is_plain(&self, read: impl Fn(ChunkRef) -> Option<Vec<u8>>) -> bool {
+        let is_ordinary_file = |entry: &ManifestEntry| {
+            let start = entry.kind.chunks().first().and_then(|chunk| read(*chunk));
+            matches!(entry.kind, EntryKind::File { mode, .. } if mode & 0o004 != 0)
+                && start.is_some_and(|bytes| !bytes.starts_with(RELEASE_FILE_MAGIC))
+        };
+        let is_reserved =
+            |entry: &ManifestEntry| [SERVICE_FILE, ".baton"].contains(&entry.path.as_str());
+        !self.entries.iter().any(is_reserved)
+            && match self.kind {
+                UploadKind::Directory | UploadKind::Plain => true,
+                UploadKind::File => self.entries.iter().all(is_ordinary_file),
+                UploadKind::Sources => false,
+            }
+    }
+
+    /// Returns a source without files, which stands for the upload `id`.
+    pub fn into_packed_source(self, id: ChunkHash) -> Result<ReleaseSource, CommandError> {
+        let checkout = temporary_directory()?;
+        let path = checkout.path().join("files");
+        FileAccess::Public.create_new_directory(&path).map_err(unpack_error)?;
+        let files = self.entries.iter().filter(|it| matches!(it.kind, EntryKind::File { .. }));
+        let mut source = ReleaseSource::in_checkout(checkout, path)
+            .with_packed_upload(id, files.map(|entry| entry.path.as_str().into()).collect());
+        (source.origin, source.version) = (self.origin, self.version);
+        Ok(source)
     }
 
     /// Writes the files to a temporary directory.
-    pub fn into_source(mut self, chunks: &UploadedChunks) -> Result<ReleaseSource, CommandError> {
+    pub fn into_source(self, chunks: &UploadedChunks) -> Result<ReleaseSource, CommandError> {
         let checkout = temporary_directory()?;
         // The build must be able to read these files. The parent directory stays accessible only to
         // root.
@@ -112,36 +144,34 @@ impl FileList {
         Ok(source)
     }
 
-    fn write_files(&mut self, root: &Path, uploaded: &UploadedChunks) -> io::Result<()> {
+    fn write_files(&self, root: &Path, uploaded: &UploadedChunks) -> io::Result<()> {
         let get = |chunk: &ChunkRef| uploaded.read(*chunk).ok_or_else(missing_chunk_error);
-        // Create symlinks last, deepest first, so that nothing is written through one.
-        let is_link = |kind: &EntryKind| matches!(kind, EntryKind::Symlink { .. });
-        self.entries.sort_by_key(|entry| {
-            is_link(&entry.kind).then(|| std::cmp::Reverse(entry.path.components().count()))
-        });
         FileAccess::Public.create_new_directory(root)?;
+        let (mut files, mut links) = (Vec::new(), Vec::new());
         for entry in &self.entries {
             let path = root.join(entry.path.as_str());
             match &entry.kind {
                 EntryKind::Dir { mode } => {
-                    FileAccess::Private.create_new_directory(&path).and_then(|()| {
-                        fs::set_permissions(&path, Permissions::from_mode(mode & 0o777))
-                    })?
+                    FileAccess::Private.create_new_directory(&path)?;
+                    fs::set_permissions(&path, Permissions::from_mode(mode & 0o777))?;
                 }
-                EntryKind::Symlink { target } => symlink(target, path)?,
-                EntryKind::File { mode, chunks, .. } => {
-                    let mut file = FileAccess::Private.create_new_file(path)?;
-                    chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk)?))?;
-                    file.set_permissions(Permissions::from_mode(mode & 0o777))?;
-                }
+                EntryKind::Symlink { target } => links.push((path, target)),
+                EntryKind::File { mode, chunks, .. } => files.push((path, mode, chunks)),
             }
         }
-        Ok(())
+        parallel::map_items(&files, |(path, mode, chunks)| {
+            let mut file = FileAccess::Private.create_new_file(path)?;
+            chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk)?))?;
+            file.set_permissions(Permissions::from_mode(*mode & 0o777))
+        })?;
+        // Create symlinks last, deepest first, so that nothing is written through one.
+        links.sort_by_key(|(path, _)| std::cmp::Reverse(path.components().count()));
+        links.iter().try_for_each(|(path, target)| symlink(target, path))
     }
 
     /// Returns each chunk once, in the order in which they are sent.
     pub fn chunks(&self) -> Vec<ChunkRef> {
-        let mut seen_chunks = BTreeSet::new();
+        let mut seen_chunks = HashSet::new();
         self.entries
             .iter()
             .flat_map(|it| it.kind.chunks())

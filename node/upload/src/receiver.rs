@@ -1,9 +1,10 @@
 //! Server side of an upload: responds to its requests, and reads its files afterwards. All functions
 //! do blocking I/O.
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use baton_api::exit::CommandError;
@@ -13,6 +14,7 @@ use baton_api::upload::{
 use baton_base::codec;
 use baton_base::id::{ChunkHash, ServiceName};
 use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECES_MAX};
+use baton_files::access::FileAccess;
 use baton_files::parallel;
 use baton_host::store::{ChunkFinder, ReleaseFile};
 use baton_mesh::chunk::ChunkRef;
@@ -36,6 +38,13 @@ const LIST_BYTES_MAX: usize = MANIFEST_BYTES_MAX + 1024 * 1024;
 /// Limit on the size of the list of sources that a deploy key uploads.
 const SOURCE_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;
 
+/// File in a cache that makes the next offer read each chunk of the store, because one was damaged.
+const DAMAGE_MARKER: &str = "damaged";
+
+/// A base is sought only if the list is at most this many times as large as the missing chunks. The search
+/// would otherwise take longer than sending those.
+const LIST_BYTES_PER_MISSING_MAX: u64 = 16;
+
 /// Takes the uploads of one kind of client.
 #[derive(Clone, Debug)]
 pub struct UploadReceiver {
@@ -57,13 +66,17 @@ struct OfferedFiles {
     /// Service of a signed release.
     service: Option<ServiceName>,
     missing: Bitmap,
+    missing_bytes: u64,
 }
 
 /// The chunks of an upload, in the cache or in the server's releases.
 #[derive(Debug)]
 pub struct UploadedChunks {
     cache: UploadCache,
-    store: ChunkFinder,
+    /// Data directory and services whose releases supply chunks.
+    releases: (PathBuf, Scope<ServiceName>),
+    /// Searched on first use, because the store itself finds the unchanged files of a release.
+    store: OnceLock<ChunkFinder>,
     chunks: Vec<ChunkRef>,
 }
 
@@ -161,12 +174,18 @@ impl UploadReceiver {
                 let Some(list) = self.read_list(pieces.iter().map(|piece| piece.hash))? else {
                     return Ok(UploadResponse::Incomplete);
                 };
-                let OfferedFiles { entries, service, missing } = self.check_offer(list)?;
+                let list_bytes = list.len() as u64;
+                let OfferedFiles { entries, service, missing, missing_bytes } =
+                    self.check_offer(list)?;
                 if matches!(request, UploadRequest::Offer(_)) {
                     return Ok(UploadResponse::Missing(missing));
                 }
-                let base =
-                    self.base_for_files(pieces, (&entries, service.as_ref()), missing.count())?;
+                let base = match list_bytes > missing_bytes * LIST_BYTES_PER_MISSING_MAX {
+                    true => None,
+                    false => {
+                        self.base_for_files(pieces, (&entries, service.as_ref()), missing.count())?
+                    }
+                };
                 self.remember_list(pieces)?;
                 UploadResponse::MissingWithBase(missing, base)
             }
@@ -224,11 +243,12 @@ impl UploadReceiver {
         let uploaded = self.find(chunks);
         let missing = uploaded.missing();
         let missing_chunks = missing.iter().filter_map(|index| uploaded.chunks.get(index as usize));
-        let missing_bytes = disk_bytes(missing_chunks.map(|chunk| chunk.len.into()));
+        let missing_lens = Vec::from_iter(missing_chunks.map(|chunk| u64::from(chunk.len)));
+        let needed_bytes = disk_bytes(missing_lens.iter().copied());
         // Looking for the chunks has marked those that the upload needs as used.
-        self.cache.check_quota(self.cache.trim(SystemTime::now())?, missing_bytes)?;
-        self.cache.check_disk_space(missing_bytes + unpacked_bytes)?;
-        Ok(OfferedFiles { entries, service, missing })
+        self.cache.check_quota(self.cache.trim(SystemTime::now())?, needed_bytes)?;
+        self.cache.check_disk_space(needed_bytes + unpacked_bytes)?;
+        Ok(OfferedFiles { entries, service, missing, missing_bytes: missing_lens.iter().sum() })
     }
 
     pub(crate) fn decode_files(&self, list: &[u8]) -> io::Result<FileList> {
@@ -241,12 +261,12 @@ impl UploadReceiver {
     }
 
     pub fn find(&self, chunks: Vec<ChunkRef>) -> UploadedChunks {
-        let store = ChunkFinder::new(&self.data_dir, &self.services, &chunks);
-        UploadedChunks { cache: self.cache.clone(), store, chunks }
+        let releases = (self.data_dir.clone(), self.services.clone());
+        UploadedChunks { cache: self.cache.clone(), releases, store: OnceLock::new(), chunks }
     }
 
     pub(crate) fn find_in_cache(&self, chunks: Vec<ChunkRef>) -> UploadedChunks {
-        UploadedChunks { cache: self.cache.clone(), store: ChunkFinder::default(), chunks }
+        UploadedChunks { store: ChunkFinder::default().into(), ..self.find(chunks) }
     }
 
     /// Returns the head of the release file that a list holds, or `None` if it is incomplete.
@@ -259,25 +279,70 @@ impl UploadReceiver {
         Ok(self.find(release_chunks(head).map_err(failure)?))
     }
 
+    fn read_files(&self, pieces: &[ChunkHash]) -> Result<(FileList, UploadedChunks), CommandError> {
+        let list = self
+            .read_list(pieces.iter().copied())
+            .and_then(|bytes| self.decode_files(&bytes.ok_or_else(missing_chunk_error)?));
+        let list = list.map_err(unpack_error)?;
+        let chunks = self.find(list.chunks());
+        Ok((list, chunks))
+    }
+
     /// Reconstructs the files of an upload in a temporary directory. `pieces` hold its list.
     pub fn assemble(&self, pieces: &[ChunkHash]) -> Result<ReleaseSource, CommandError> {
-        let read_files = || {
-            let list = self.read_list(pieces.iter().copied())?.ok_or_else(missing_chunk_error)?;
-            let list = self.decode_files(&list)?;
-            self.cache.check_disk_space(unpacked_bytes(&list)).map(|()| list)
-        };
-        let list = read_files().map_err(unpack_error)?;
-        let chunks = self.find(list.chunks());
+        self.unpack(self.read_files(pieces)?)
+    }
+
+    fn unpack(
+        &self,
+        (list, chunks): (FileList, UploadedChunks),
+    ) -> Result<ReleaseSource, CommandError> {
+        self.cache.check_disk_space(unpacked_bytes(&list)).map_err(unpack_error)?;
         list.into_source(&chunks)
+    }
+
+    /// Like [`Self::assemble`], but writes no file of a plain release, if the group `takes_plain_release`.
+    pub fn open(
+        &self,
+        upload: ChunkHash,
+        takes_plain_release: bool,
+    ) -> Result<ReleaseSource, CommandError> {
+        match self.read_files(&[upload])? {
+            (list, chunks) if takes_plain_release && list.is_plain(|chunk| chunks.read(chunk)) => {
+                list.into_packed_source(upload)
+            }
+            files => self.unpack(files),
+        }
+    }
+
+    /// Returns the entries and the chunks of an upload that [`Self::open`] has left packed.
+    pub fn packed_files(
+        &self,
+        upload: ChunkHash,
+    ) -> Result<(Vec<ManifestEntry>, UploadedChunks), CommandError> {
+        self.read_files(&[upload]).map(|(list, chunks)| (list.entries, chunks))
     }
 }
 
 impl UploadedChunks {
-    /// Returns the verified bytes of a chunk. Its length is checked too, because the limits were
-    /// computed from the lengths in the list.
+    fn store(&self) -> &ChunkFinder {
+        let (data_dir, services) = &self.releases;
+        self.store.get_or_init(|| ChunkFinder::new(data_dir, services, &self.chunks))
+    }
+
+    /// Returns the verified bytes of a chunk.
     pub fn read(&self, chunk: ChunkRef) -> Option<Vec<u8>> {
-        let cached = self.cache.get(chunk.hash).filter(|bytes| bytes.len() == chunk.len as usize);
-        cached.or_else(|| self.store.read(chunk))
+        let bytes = self.read_cached(chunk).or_else(|| self.store().read(chunk));
+        if bytes.is_none() && self.store().has_unmodified(chunk) {
+            // On a full disk, the upload fails for that reason.
+            let _ = FileAccess::Private.write(self.cache.directory.join(DAMAGE_MARKER), "");
+        }
+        bytes
+    }
+
+    /// The length is checked too, because the limits were computed from the lengths in the list.
+    fn read_cached(&self, chunk: ChunkRef) -> Option<Vec<u8>> {
+        self.cache.get(chunk.hash).filter(|bytes| bytes.len() == chunk.len as usize)
     }
 
     fn read_at(&self, index: u32) -> Option<Vec<u8>> {
@@ -285,16 +350,23 @@ impl UploadedChunks {
     }
 
     /// Returns the indexes of the chunks that are absent or damaged.
-    pub fn missing(&self) -> Bitmap {
-        let is_missing =
-            |chunk: &ChunkRef| Ok::<_, std::convert::Infallible>(self.read(*chunk).is_none());
-        let Ok(flags) = parallel::map_items(&self.chunks, is_missing);
+    fn missing(&self) -> Bitmap {
+        let trusts_store = std::fs::remove_file(self.cache.directory.join(DAMAGE_MARKER)).is_err();
+        let (store, cached) = (self.store(), HashSet::<_>::from_iter(self.cache.hashes()));
+        let Ok(flags) = parallel::map_items(&self.chunks, |&chunk| {
+            let is_here = (trusts_store && store.has_unmodified(chunk))
+                || (cached.contains(&chunk.hash) && self.read_cached(chunk).is_some())
+                || store.read(chunk).is_some();
+            Ok::<_, std::convert::Infallible>(!is_here)
+        });
         to_bitmap(flags)
     }
 
     /// Deletes the chunks from the cache, once the store has them.
     pub fn remove_from_cache(&self) {
-        self.chunks.iter().for_each(|chunk| self.cache.remove(chunk.hash));
+        let cached = HashSet::<_>::from_iter(self.cache.hashes());
+        let hashes = self.chunks.iter().map(|chunk| chunk.hash);
+        hashes.filter(|hash| cached.contains(hash)).for_each(|hash| self.cache.remove(hash));
     }
 }
 

@@ -206,6 +206,37 @@ async fn store_supplies_its_intact_chunks_but_only_from_permitted_services() {
 }
 
 #[tokio::test]
+async fn damage_that_no_time_shows_is_repaired_by_the_next_upload() {
+    let mut fixture = Fixture::new();
+    let tree = fixture.stage_site("shop");
+    shell(&tree, "printf damage | dd of=large conv=notrunc; touch -d yesterday large");
+    let upload = fixture.read_site();
+    let stats = fixture.try_send(&upload, &Warnings::default()).await.unwrap();
+    assert_eq!(stats.missing_bytes, 0, "the store's files are not read");
+    let error = fixture.receiver.assemble(&[upload.id()]).err().unwrap();
+    assert!(error.message.ends_with("repeat this command"), "{error:?}");
+    assert!((1..300_000).contains(&fixture.send().await.missing_bytes));
+}
+
+#[tokio::test]
+async fn only_plain_files_for_a_plain_group_stay_packed() {
+    let mut fixture = Fixture::new();
+    for (script, takes_plain, stays_packed) in [
+        ("true", true, false),
+        ("rm baton.toml .env", false, false),
+        ("true", true, true),
+        ("mkdir .baton", true, false),
+    ] {
+        shell(&fixture.site, script);
+        fixture.send().await;
+        let source = fixture.receiver.open(fixture.read_site().id(), takes_plain).unwrap();
+        assert_eq!(source.packed_upload.is_some(), stays_packed, "{script}");
+        assert_eq!(source.path.join("large").exists(), !stays_packed, "{script}");
+        assert!(source.scan().files.contains(&"large".into()));
+    }
+}
+
+#[tokio::test]
 async fn file_that_changes_during_the_upload_is_named() {
     let mut fixture = Fixture::new();
     let upload = fixture.read_site();
@@ -270,6 +301,7 @@ fn old_laptop_is_told_to_upgrade() {
 #[tokio::test]
 async fn update_is_a_patch_against_the_cache_or_else_against_signatures() {
     let mut fixture = Fixture::new();
+    shell(fixture.root.path(), "mkdir -m 777 client");
     fixture.send().await;
     shell(fixture.root.path(), "test -z \"$(find client -perm /077)\"");
     let damage = "for file in client/chunks/*; do echo >>$file; done";

@@ -1,7 +1,7 @@
 //! What a client has to upload: a list, and where on its disk each chunk is. Nothing is copied, so
 //! each chunk is verified when it is read. All functions do blocking I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -27,7 +27,7 @@ use crate::file_list::FileList;
 #[derive(Default)]
 struct Locations {
     /// File and offset of each chunk.
-    chunks: BTreeMap<ChunkRef, (Arc<Path>, u64)>,
+    chunks: HashMap<ChunkRef, (Arc<Path>, u64)>,
     /// Each file, and its size when it was split.
     files: Vec<(Arc<Path>, u64)>,
 }
@@ -118,7 +118,7 @@ impl Upload {
         let pieces = Vec::from_iter(ChunkParams::SMALL.cut(&list).map(ChunkRef::from_bytes));
         let mut piece_offsets = BTreeMap::new();
         piece_offsets.extend(dedup::offsets(&pieces).map(|(offset, piece)| (piece, offset)));
-        let cache_directory = crate::sent_chunks::directory_for(source);
+        let cache_directory = baton_files::paths::upload_cache_dir_for(source);
         Self { list, pieces, piece_offsets, chunks, locations, total_bytes, cache_directory }
     }
 

@@ -31,6 +31,17 @@ pub fn shared_chunks(
     shared.into_iter().collect()
 }
 
+/// Returns, for each of the `entries`, the index of the entry with the same path in `others`. Both are in
+/// the order of their paths.
+pub fn counterparts(entries: &[ManifestEntry], others: &[ManifestEntry]) -> Vec<Option<usize>> {
+    let mut others = others.iter().enumerate().peekable();
+    let counterpart = |entry: &ManifestEntry| {
+        while others.next_if(|(_, other)| other.path < entry.path).is_some() {}
+        others.next_if(|(_, other)| other.path == entry.path).map(|(index, _)| index)
+    };
+    entries.iter().map(counterpart).collect()
+}
+
 /// Returns, for each chunk of these entries, its index among the distinct hashes in the order of
 /// their first occurrence.
 pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
@@ -61,7 +72,7 @@ pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
 }
 
 /// Iterates over all chunks of a release and their positions.
-pub(super) fn locations(manifest: &Manifest) -> impl Iterator<Item = (ChunkLocation, ChunkRef)> {
+pub fn locations(manifest: &Manifest) -> impl Iterator<Item = (ChunkLocation, ChunkRef)> {
     manifest.entries().iter().enumerate().flat_map(|(entry_index, item)| {
         offsets(item.kind.chunks())
             .map(move |(offset, chunk)| (ChunkLocation { entry_index, offset }, chunk))

@@ -104,8 +104,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 plain::is_taken_by(&context, &name).await
             };
             let architecture = async {
-                let name =
-                    group.clone().resolve_for(&context.client, service.as_ref()).await.ok()?;
+                let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
                 plan::server_architecture(&context, &name).await
             };
             let source = files.fetch(&context, None, takes_plain, architecture).await?;

@@ -66,7 +66,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let output_dir = if output_dir.as_os_str().is_empty() { Path::new(".") } else { output_dir };
     let context = globals.client_context();
     let source = ReleaseSource::from_local_path(&directory.to_string_lossy())?
-        .with_image(&context, &image.into(), None, async { None })
+        .with_image(&context, &image.into(), None, async { Ok(None) })
         .await?
         .find_ignored(true)?;
     source.check(&context, Some(&version))?;

@@ -406,7 +406,7 @@ impl<'a> ImageBuild<'a> {
             .write(temp_dir.path().join(SERVICE_FILE), definition)
             .map_err(CommandError::error)?;
         baton_source::image::add_to_release(tag, Some(self.engine), temp_dir.path(), async {
-            baton_service::requirements::missing::supported_architectures().into_iter().next()
+            Ok(baton_service::requirements::missing::supported_architectures().into_iter().next())
         })
         .await?;
         Ok(temp_dir)

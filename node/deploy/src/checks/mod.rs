@@ -65,10 +65,10 @@ pub(crate) async fn of_sources(
 pub(crate) fn of_files(
     context: &ClientContext,
     plan: &RolloutPlan,
-    files: &Path,
+    (files, contents): (&Path, &DirectoryScan),
     will_build: bool,
 ) -> Vec<Problem> {
-    let (contents, group) = (DirectoryScan::new(files), LocalGroup::load(context, plan));
+    let group = LocalGroup::load(context, plan);
     contents.exclusion_summary().into_iter().for_each(|line| context.print_progress(|| line));
     let mut problems = omissions::of_definition(plan, files, will_build);
     // Only a server knows which files it has beside the release.

@@ -46,8 +46,8 @@ impl Store {
     /// bytecode that Python does not use. A large release that was staged a moment ago needs no check.
     pub fn check_changed(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
-        let just_staged = self.state().just_staged.take_if(|(id, _)| *id == release);
-        if just_staged.is_some_and(|(_, until)| Instant::now() < until) {
+        let just_staged = self.state().just_staged;
+        if just_staged.is_some_and(|(id, until)| id == release && Instant::now() < until) {
             return Ok(Vec::new());
         }
         let tree = self.staged_tree(release).ok();

@@ -1,18 +1,15 @@
 //! Makes the manifest and the header of a release from a directory. A machine outside the mesh does
 //! so without a store, and reads the chunks from the directory itself.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
+use super::source_chunks::chunk_directory;
 use baton_base::codec;
 use baton_base::id::ServiceName;
 use baton_base::level::Level;
-use baton_files::error::{IoContext as _, SourceError, StoreError, path_in_tree};
-use baton_files::parallel;
+use baton_files::error::{IoContext as _, SourceError, StoreError};
 use baton_files::runnable::load_service_file;
 use baton_files::walk::walk;
-use baton_mesh::chunk::ChunkRef;
 use baton_mesh::chunker::ChunkParams;
 use baton_mesh::signed_header::SignedHeader;
 use baton_release::header::Header;
@@ -32,46 +29,25 @@ pub struct ReleaseDescription {
 
 impl ReleaseDescription {
     /// Describes the release that [`Store::pack`](super::Store::pack) would make in an empty store.
-    /// It reads all files, and copies none.
     pub fn scan(request: &PackRequest) -> Result<Self, StoreError> {
         let source = request.source.canonicalize().at("find", &request.source)?;
-        let listing = walk(&source, &request.excluded_paths)?;
-        let (service, params) =
-            (find_service(request, &source)?, ChunkParams::for_size(listing.size_bytes));
-        let entries = parallel::map_items(&listing.entries, |entry| {
-            with_chunks(entry, &path_in_tree(&source, &entry.path), params)
-        })?;
-        describe(request, &source, service, params, entries)
+        let entries = chunk_directory(&source, || walk(&source, &request.excluded_paths))?;
+        Self::of_entries(request, entries)
+    }
+
+    /// Like [`Self::scan`], for files whose chunks are known.
+    pub fn of_entries(
+        request: &PackRequest,
+        entries: Vec<ManifestEntry>,
+    ) -> Result<Self, StoreError> {
+        let chunks = entries.iter().flat_map(|entry| entry.kind.chunks());
+        let params = ChunkParams::for_size(chunks.map(|chunk| u64::from(chunk.len)).sum());
+        describe(request, &request.source, find_service(request, &request.source)?, params, entries)
     }
 
     /// Returns the encoded header, which a publisher signs.
     pub fn header_frame(&self) -> Vec<u8> {
         unsigned_header(&self.header, &self.frame).bytes
-    }
-}
-
-/// Returns the entry with the size and the chunks of the file at `path`. Any other kind of entry is
-/// returned unchanged.
-pub fn with_chunks(
-    entry: &ManifestEntry,
-    path: &Path,
-    params: ChunkParams,
-) -> Result<ManifestEntry, StoreError> {
-    let EntryKind::File { mode, .. } = entry.kind else { return Ok(entry.clone()) };
-    let file = File::open(path).at("read", path)?;
-    let (mut size, mut chunks, mut window) = (0, Vec::new(), Vec::new());
-    loop {
-        (&file)
-            .take((params.max() - window.len()) as u64)
-            .read_to_end(&mut window)
-            .at("read", path)?;
-        if window.is_empty() {
-            let kind = EntryKind::File { mode, size, chunks };
-            return Ok(ManifestEntry { path: entry.path.clone(), kind });
-        }
-        let len = params.next_len(&window);
-        chunks.push(ChunkRef::from_bytes(window.drain(..len).as_slice()));
-        size += len as u64;
     }
 }
 

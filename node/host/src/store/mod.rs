@@ -44,6 +44,7 @@ mod reuse;
 mod scrub;
 mod seal;
 mod serve;
+mod source_chunks;
 mod spare;
 mod stamps;
 mod tree;
@@ -68,15 +69,18 @@ pub use chunk_finder::{ChunkFinder, newest_manifests};
 pub use copy::{copy_release, link_release};
 pub use current::release_of_tree;
 pub use current::sibling_tree;
-pub use describe::{ReleaseDescription, with_chunks};
+pub use describe::ReleaseDescription;
 pub use disk::{write_atomically, write_atomically_with};
 pub use mountable::Placeholder;
 pub use pack::{PackProgress, PackRequest, PackedRelease};
 pub use partial::{BeginOutcome, PreparedRelease};
 pub use portion_sender::PortionSink;
-pub use release_file::{ReleaseFile, release_file_head, write_release};
+pub use release_file::{
+    MAGIC as RELEASE_FILE_MAGIC, ReleaseFile, release_file_head, write_release,
+};
 pub use scrub::ScrubResult;
 pub use seal::SYNCFS_ENTRIES_MIN;
+pub use source_chunks::{chunk_directory, with_chunks};
 pub use verify::{digest, read_digest};
 
 use crate::hash_cache::HashCache;

@@ -182,14 +182,9 @@ impl Store {
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
         // Hard-link the files that are unchanged since the previous release. A stamp is the
         // metadata that reveals a change to a file.
-        let entries_with_stamps = Vec::from_iter(listing.entries.iter().zip(&listing.stamps));
         let source_dir = DirHandle::open(source).at("open", source)?;
-        let unchanged = parallel::map_items(&entries_with_stamps, |(entry, stamp)| {
-            let previous_release = predecessor.as_ref();
-            Ok::<_, StoreError>(
-                previous_release.and_then(|it| it.matching_entry(&source_dir, entry, **stamp)),
-            )
-        })?;
+        let unchanged = predecessor.as_ref().map(|it| it.matching_entries(&source_dir, listing));
+        let unchanged = unchanged.unwrap_or_default();
         let unchanged = |index: usize| unchanged.get(index).copied().flatten();
         let is_kept = self.start_from_spare((&service, &tree), &listing.entries, unchanged)?;
         make_dirs(&tree, &listing.entries, &is_kept)?;

@@ -21,6 +21,7 @@ use super::tree::Tree;
 use baton_base::codec;
 use baton_base::id::ReleaseId;
 use baton_base::limits::{COMMAND_BYTES_MAX, DECODE_BYTES_MAX};
+use baton_files::parallel;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::Bitmap;
@@ -34,7 +35,8 @@ use baton_files::error::IoContext;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_service;
 
-const MAGIC: &[u8; 16] = b"baton release 1\n";
+/// First bytes of a release file.
+pub const MAGIC: &[u8; 16] = b"baton release 1\n";
 
 /// Release file that is being read.
 pub struct ReleaseFile {
@@ -182,7 +184,7 @@ impl Store {
         mut file: ReleaseFile,
         known_releases: &[SignedHeader],
         has_unit: bool,
-        find_chunk: &dyn Fn(ChunkRef) -> Option<Vec<u8>>,
+        find_chunk: &(dyn Fn(ChunkRef) -> Option<Vec<u8>> + Sync),
     ) -> Result<(SignedHeader, bool), StoreError> {
         let known_header = find_known_version(&file.header, known_releases, &file.path)?;
         let signed = known_header.unwrap_or(&file.signed).clone();
@@ -202,9 +204,13 @@ impl Store {
         file: &mut ReleaseFile,
         signed: &SignedHeader,
         has_unit: bool,
-        find_chunk: &dyn Fn(ChunkRef) -> Option<Vec<u8>>,
+        find_chunk: &(dyn Fn(ChunkRef) -> Option<Vec<u8>> + Sync),
     ) -> Result<bool, StoreError> {
         let release = signed.id();
+        // If no server has an intact copy of a release, importing it again repairs it.
+        if self.is_staged(release) {
+            self.check(release)?;
+        }
         let BeginOutcome::Partial { pieces } = self.retry_after_purge(|| self.begin(signed))?
         else {
             return Ok(true);
@@ -218,22 +224,18 @@ impl Store {
         let prepared = self.retry_after_purge(|| self.prepare(release))?;
         check_service(&file.path, prepared.manifest.service(), has_unit)?;
         let included_chunks = file.read_chunk_list()?;
+        let mut missing = Vec::new();
         for (index, chunk) in (0..).zip(prepared.manifest.unique_chunks()) {
-            let is_present = prepared.present.contains(index);
-            if included_chunks.contains(index) {
-                let bytes = file.read(chunk.len)?;
-                if !is_present {
-                    self.write_chunk(release, index, &bytes)?;
-                }
-            } else if !is_present {
-                let incomplete_error = || StoreError::source(&file.path, SourceError::Incomplete);
-                self.write_chunk(
-                    release,
-                    index,
-                    &find_chunk(*chunk).ok_or_else(incomplete_error)?,
-                )?;
+            match included_chunks.contains(index).then(|| file.read(chunk.len)).transpose()? {
+                _ if prepared.present.contains(index) => {}
+                Some(bytes) => _ = self.write_chunk(release, index, &bytes)?,
+                None => missing.push((index, *chunk)),
             }
         }
+        let incomplete_error = || StoreError::source(&file.path, SourceError::Incomplete);
+        parallel::map_items(&missing, |(index, chunk)| {
+            self.write_chunk(release, *index, &find_chunk(*chunk).ok_or_else(incomplete_error)?)
+        })?;
         self.seal(release)?;
         Ok(false)
     }
@@ -277,6 +279,9 @@ mod tests {
             || store.import(ReleaseFile::open(&path).unwrap(), &[], true, &|_| None).unwrap();
         let (signed, was_staged) = import();
         assert_eq!((signed.id(), was_staged, import().1), (id, false, true));
+        assert_eq!(listing(&store.tree(id).unwrap()), listing(source.path()));
+        fs::write(store.tree(id).unwrap().join("baton.toml"), "damage").unwrap();
+        assert!(!import().1);
         assert_eq!(listing(&store.tree(id).unwrap()), listing(source.path()));
     }
 

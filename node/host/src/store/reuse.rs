@@ -35,7 +35,7 @@ const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;
 /// What a file already contains, before any chunk is copied into it.
 #[derive(Default)]
 struct ExistingContent {
-    /// Offsets of the chunks that are already correct.
+    /// Offsets of the chunks that are already correct, in ascending order.
     valid_offsets: Vec<u64>,
     /// Whether these chunks come from an interrupted attempt or from portions. Otherwise they are
     /// shared with the previous release.
@@ -66,10 +66,11 @@ impl Store {
             Some((&*previous_tree.manifest, DirHandle::open(&previous_tree.dir).ok()?))
         });
         let entries = tree.manifest.entries();
+        let old_entries = previous.as_ref().map(|(manifest, _)| manifest.entries());
+        let old_indexes = dedup::counterparts(entries, old_entries.unwrap_or_default());
         let unchanged = |index: usize| {
-            let (entry, (manifest, _)) = entries.get(index).zip(previous.as_ref())?;
-            (!entry.kind.chunks().is_empty() && manifest.get(entry.path.as_str()) == Some(entry))
-                .then_some(entry)
+            let old = old_entries?.get((*old_indexes.get(index)?)?)?;
+            entries.get(index).filter(|entry| *entry == old && !entry.kind.chunks().is_empty())
         };
         let is_kept = match is_resumed {
             true => self.remove_surplus(&tree.dir, entries).map(|()| vec![false; entries.len()])?,
@@ -92,18 +93,9 @@ impl Store {
             },
         )?;
         self.check_space(existing.iter().map(|file| file.needed_bytes).sum())?;
-        let mut valid_locations = Vec::new();
-        for (entry, file) in existing.iter().enumerate() {
-            valid_locations.extend(
-                file.valid_offsets
-                    .iter()
-                    .map(|&offset| ChunkLocation { entry_index: entry, offset }),
-            );
-        }
-        valid_locations.sort_unstable();
         let mut present = Bitmap::empty(tree.chunk_count());
         let mut resumed_bytes = 0;
-        for (index, location) in self.copy_within(&tree, &valid_locations)? {
+        for (index, location) in self.copy_within(&tree, &existing)? {
             present.insert(index);
             if existing.get(location.entry_index).is_some_and(|file| file.is_resumed) {
                 resumed_bytes += u64::from(tree.chunk(index)?.0.len);
@@ -151,14 +143,17 @@ impl Store {
         })
     }
 
-    /// Copies each chunk from a location in the sorted `valid_locations` to its other locations. Returns the
+    /// Copies each chunk that a file has already to its other locations. Returns the
     /// index and the source location of each such chunk.
     fn copy_within(
         &self,
         tree: &Tree,
-        valid_locations: &[ChunkLocation],
+        existing: &[ExistingContent],
     ) -> Result<Vec<(u32, ChunkLocation)>, StoreError> {
-        let is_valid = |location: &ChunkLocation| valid_locations.binary_search(location).is_ok();
+        let is_valid = |location: &ChunkLocation| {
+            let file = existing.get(location.entry_index);
+            file.is_some_and(|file| file.valid_offsets.binary_search(&location.offset).is_ok())
+        };
         let copied = parallel::map_indices(tree.chunk_count() as usize, |index| {
             let (chunk, locations) = tree.chunk(index as u32)?;
             let Some(&source) = locations.iter().find(|it| is_valid(it)) else {
@@ -202,14 +197,11 @@ impl Store {
                 break;
             }
             let Ok(dir) = self.release_dir(other.id) else { continue };
-            let manifest_bytes = dir.join(MANIFEST).metadata().map_or(0, |it| it.len());
             let cached_tree = self.state().cached_tree(other.id);
             // Do not cache this manifest, because it would evict one that a service needs.
             let other_tree = match cached_tree {
                 Some(tree) => tree,
-                None if manifest_bytes > missing_bytes.max(LARGE_MANIFEST_BYTES) && !is_repair => {
-                    continue;
-                }
+                None if !is_repair && !is_worth_reading(&dir, missing_bytes) => continue,
                 None => {
                     let Ok(manifest) = read_manifest(&dir, other.id) else { continue };
                     Arc::new(Tree::new(other.id, dir.join(TREE), Arc::new(manifest)))
@@ -250,6 +242,13 @@ impl Store {
         let disk = rustix::fs::statvfs(root).at("ask for the free space of", root)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
+}
+
+/// Returns whether the manifest in a release's directory should be searched for so many missing bytes.
+pub(super) fn is_worth_reading(dir: &Path, missing_bytes: u64) -> bool {
+    dir.join(MANIFEST)
+        .metadata()
+        .is_ok_and(|it| it.len() <= missing_bytes.max(LARGE_MANIFEST_BYTES))
 }
 
 /// Creates the directories of a tree, parents first. An entry that `is_kept` stays as it is.

@@ -6,6 +6,7 @@
 //! therefore also reveals an edit by `cp -p`.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +14,9 @@ use std::time::SystemTime;
 
 use baton_base::codec;
 use baton_base::id::ServiceName;
+use baton_files::parallel;
 use baton_mesh::chunker::ChunkParams;
+use baton_release::dedup;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::layout::STAMPS;
@@ -27,14 +30,20 @@ use baton_files::error::path_in_tree;
 use baton_files::stamp::{FileStamp, SETTLE_DURATION};
 use baton_files::walk::SourceListing;
 
-/// Stores the stamps of the files in `source` in the release's directory. `scan_started_at` is when
-/// the scan started. A stamp is omitted if it is too recent, or if its file system has no reliable
-/// ctime.
+/// Stores the [`trusted`] stamps of the files in `source` in the release's directory.
 pub(super) fn write(
     dir: &Path,
-    (source, listing): (&Path, &SourceListing),
+    source: (&Path, &SourceListing),
     scan_started_at: SystemTime,
 ) -> Result<(), StoreError> {
+    disk::write_atomically(&dir.join(STAMPS), &codec::encode(&trusted(source, scan_started_at)))
+}
+
+/// Returns the stamp of each file, unless it is too recent, or its file system has no reliable ctime.
+pub(super) fn trusted(
+    (source, listing): (&Path, &SourceListing),
+    scan_started_at: SystemTime,
+) -> Vec<Option<FileStamp>> {
     let scan_started_at =
         scan_started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let ctime_limit = scan_started_at.saturating_sub(SETTLE_DURATION);
@@ -45,9 +54,9 @@ pub(super) fn write(
         let is_trusted = matches!(entry.kind, EntryKind::File { .. })
             && stamp.changed < ctime_limit
             && *is_device_reliable.entry(stamp.device).or_insert_with(is_reliable);
-        is_trusted.then_some(stamp)
+        is_trusted.then_some(*stamp)
     });
-    disk::write_atomically(&dir.join(STAMPS), &codec::encode(&Vec::from_iter(stamps)))
+    stamps.collect()
 }
 
 /// The newest release of a service, whose unchanged files the next release shares.
@@ -76,17 +85,28 @@ impl Store {
 }
 
 impl Predecessor {
-    /// Returns the predecessor's entry, with its chunks, if the file `source_entry` in `source` is
-    /// identical to it.
-    pub fn matching_entry(
+    /// Returns, for each file in `source` that is identical to one of the predecessor, that entry with its chunks.
+    pub fn matching_entries(
         &self,
         source: &DirHandle,
-        source_entry: &ManifestEntry,
-        stamp: FileStamp,
+        listing: &SourceListing,
+    ) -> Vec<Option<&ManifestEntry>> {
+        let indexes = dedup::counterparts(&listing.entries, self.tree.manifest.entries());
+        let Ok(entries) = parallel::map_indices(indexes.len(), |index| {
+            let file = listing.entries.get(index).zip(listing.stamps.get(index));
+            let pair = file.zip(indexes.get(index).copied().flatten());
+            Ok::<_, Infallible>(pair.and_then(|(file, old)| self.entry_if_equal(old, source, file)))
+        });
+        entries
+    }
+
+    fn entry_if_equal(
+        &self,
+        index: usize,
+        source: &DirHandle,
+        (source_entry, &stamp): (&ManifestEntry, &FileStamp),
     ) -> Option<&ManifestEntry> {
-        let entries = self.tree.manifest.entries();
-        let index = entries.binary_search_by(|entry| entry.path.cmp(&source_entry.path)).ok()?;
-        let entry = entries.get(index)?;
+        let entry = self.tree.manifest.entries().get(index)?;
         let EntryKind::File { mode, size: size @ 1.., ref chunks } = entry.kind else {
             return None;
         };

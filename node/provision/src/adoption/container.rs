@@ -169,7 +169,9 @@ impl RunningContainer {
             Some(self.config.engine),
             files.path(),
             async {
-                baton_service::requirements::missing::supported_architectures().into_iter().next()
+                Ok(baton_service::requirements::missing::supported_architectures()
+                    .into_iter()
+                    .next())
             },
         )
         .await?;

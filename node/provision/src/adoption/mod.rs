@@ -269,6 +269,7 @@ impl Adoption<'_> {
             build: None,
             job: None,
             source_kind: SourceKind::Project,
+            upload: None,
         };
         let seeded = client.seed(&seed_request).await?;
         if let Some(reason) = seeded.obstacle {

@@ -22,7 +22,9 @@ use super::user_data::{ArchiveKind, is_same_file};
 use super::view::copy_with_metadata;
 use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, SPARE, database, fs_step};
 use baton_base::backoff::Backoff;
+use baton_host::modified_files::is_unused_bytecode;
 use baton_host::nginx::site_rules::PREVIOUS_VIEW_LINK;
+use baton_host::priority::run_at_low_priority;
 use baton_host::store::sibling_tree;
 
 /// Delays before the attempts to delete old views, while other work has the lock or a process uses a view.
@@ -58,7 +60,9 @@ impl GroupDirectory {
             let (view, mut backoff) = (current_view(), RETRY_BACKOFF);
             loop {
                 std::thread::sleep(backoff.fail());
-                if current_view() != view || directory.delete_old_views(&tree) {
+                if current_view() != view
+                    || run_at_low_priority(|| directory.delete_old_views(&tree))
+                {
                     return;
                 }
             }
@@ -253,7 +257,7 @@ impl LockedDirectory<'_> {
         let tree = DirHandle::open(&sibling_tree(tree, view.release)?).ok()?;
         let mut record = ViewRecord::new(view.name(), self.open(view).ok()?.permissions().ok()?);
         let mut add = |entry_path: &Path, path: PathBuf, _: &Metadata| {
-            record.release_entries.insert(record_key(&path), read_content(entry_path)?);
+            record.other_entries.insert(record_key(&path), read_content(entry_path)?);
             Ok(())
         };
         walk(&tree, Path::new(""), &mut add).ok().map(|()| record)
@@ -271,8 +275,8 @@ impl LockedDirectory<'_> {
             .then(|| [self.directory.views.join(LOCAL_FILES), self.directory.path.clone()]);
         let local_links =
             local_dirs.iter().flatten().map(|dir| EntryContent::Link(record_key(&dir.join(path))));
-        for content in record.contents(path).chain(&Vec::from_iter(local_links)) {
-            if hashes.matches(entry_path, metadata, content)? {
+        for content in record.contents(path).chain(local_links) {
+            if hashes.matches(entry_path, metadata, &content)? {
                 return Ok(true);
             }
         }
@@ -282,14 +286,16 @@ impl LockedDirectory<'_> {
     /// Returns whether a view has all files of its release. A deletion may have been interrupted.
     pub(super) fn is_complete(&self, view: View) -> bool {
         let view_root = self.views.join(view.name());
-        let has = |path: &String| view_root.join(path).symlink_metadata().is_ok();
-        self.record(view).is_none_or(|record| record.release_entries.keys().all(has))
+        let has = |(path, _): (&Path, _)| {
+            view_root.join(path).symlink_metadata().is_ok() || is_unused_bytecode(&view_root, path)
+        };
+        self.record(view).is_none_or(|record| record.release_entries().all(has))
     }
 
     /// Deletes a view. If it `may_be_recycled`, the links that the current view has too become the spare view.
     fn delete(&self, view: View, record: &ViewRecord, may_be_recycled: bool) -> io::Result<()> {
         let is_recycled = may_be_recycled
-            && record.release_entries.len() >= SPARE_ENTRIES_MIN
+            && record.release_entries().nth(SPARE_ENTRIES_MIN - 1).is_some()
             && self.views.stat(SPARE).is_err();
         let twin = self.current().filter(|_| is_recycled).and_then(|it| self.open(it).ok());
         let (root, path) = (self.open(view)?, self.views.join(view.name()));
@@ -387,9 +393,8 @@ impl LockedDirectory<'_> {
         let (new_file, old_file) = (served_dir.join(name), local_dir.join(name));
         let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_file());
         // The release may have the file, if the path is new in `persist`.
-        let was_link = self
-            .record(view)
-            .is_none_or(|record| !record.release_entries.contains_key(&record_key(persisted_path)));
+        let was_link =
+            self.record(view).is_none_or(|record| record.release_content(persisted_path).is_none());
         if !was_link || !is_file(&new_file) || !is_file(&old_file) {
             return Ok(());
         }

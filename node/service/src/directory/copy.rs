@@ -31,8 +31,8 @@ pub(super) const PARALLEL_ENTRIES_MIN: usize = 1000;
 pub(super) struct CopiedEntries {
     /// Subdirectories, parents first, with the permissions to apply later.
     pub directories: Vec<(PathBuf, DirPermissions)>,
-    /// All entries that are not directories, keyed as in a `ViewRecord`.
-    pub files: Vec<(String, EntryContent)>,
+    /// Links, and files that the manifest lacks, keyed as in a `ViewRecord`.
+    pub other_entries: Vec<(String, EntryContent)>,
     /// Files and directories that were made or changed.
     pub changed: Vec<PathBuf>,
 }
@@ -41,7 +41,7 @@ pub(super) struct CopiedEntries {
 struct DonorView {
     view: View,
     root: DirHandle,
-    /// Loaded lazily, because the record of 100,000 files is 10 MB.
+    /// Loaded lazily, because a large manifest takes a while to decode.
     record: OnceLock<Option<Arc<ViewRecord>>>,
 }
 
@@ -86,6 +86,12 @@ struct ReleaseEntry {
 }
 
 impl LockedDirectory<'_> {
+    /// Returns the paths of a release that its view does not get.
+    pub(super) fn excluded_paths(&self, release: ReleaseId, link_mode: LinkMode) -> Vec<PathBuf> {
+        let writable = self.linked_writable(release, link_mode);
+        [&self.directory.persist[..], &writable, &[SERVICE_FILE.into()]].concat()
+    }
+
     /// Makes the view `new` contain exactly the entries of a release, reusing any that it already
     /// has. Stops early once `should_yield` returns true.
     pub(super) fn copy_release(
@@ -100,7 +106,6 @@ impl LockedDirectory<'_> {
         earlier_views.sort_by_key(|it| Some(*it) == current_view);
         let donor =
             |view| Some(DonorView { view, root: self.open(view).ok()?, record: OnceLock::new() });
-        let persisted_paths = self.directory.persist.iter().cloned();
         let is_shared = link_mode == LinkMode::Stable && self.directory.can_link_to(tree);
         let copier = ViewCopier {
             shared_tree: is_shared.then(|| DirHandle::open(tree)).transpose()?,
@@ -109,10 +114,7 @@ impl LockedDirectory<'_> {
             served_dir: self.open_served()?,
             served_record: current_view.and_then(|it| self.record(it)),
             donors: earlier_views.into_iter().rev().filter_map(donor).collect(),
-            excluded_paths: persisted_paths
-                .chain(self.linked_writable(release, link_mode))
-                .chain([SERVICE_FILE.into()])
-                .collect(),
+            excluded_paths: self.excluded_paths(release, link_mode),
             root: self.views.join(NEW),
             user: rustix::process::geteuid().as_raw(),
             should_yield,
@@ -131,7 +133,7 @@ impl LockedDirectory<'_> {
             for dir_entries in results {
                 pending_dirs.extend(dir_entries.directories.iter().map(|(path, _)| path.clone()));
                 all_entries.directories.extend(dir_entries.directories);
-                all_entries.files.extend(dir_entries.files);
+                all_entries.other_entries.extend(dir_entries.other_entries);
                 all_entries.changed.extend(dir_entries.changed);
             }
         }
@@ -151,26 +153,25 @@ impl ViewCopier<'_> {
         let shared_dir =
             self.shared_tree.as_ref().map(|tree| tree.open_subdir(path)).transpose()?;
         let target_dir = TargetDir { handle, path, served_dir, shared_dir, donors };
+        let excluded = self.excluded_paths.iter().filter(|it| it.parent() == Some(path));
+        let excluded_names = Vec::from_iter(excluded.filter_map(|it| it.file_name()));
         for entry in fs::read_dir(self.tree.join(path))? {
             if (self.should_yield)() {
                 return Ok(CopiedEntries { changed: copied.changed, ..CopiedEntries::default() });
             }
             let entry = entry?;
             let name = entry.file_name();
-            let path = path.join(&name);
-            if self.excluded_paths.contains(&path) {
+            if excluded_names.contains(&name.as_os_str()) {
                 continue;
             }
             let mut drafted_inode = drafted.remove(&name);
             if let Some(inode) = drafted_inode.take_if(|it| served.get(&name) == Some(it)) {
-                if let Some(content) =
-                    self.content_if_unchanged(&target_dir, (&entry, &path), inode)
-                {
-                    copied.files.push((record_key(&path), content));
+                if self.is_unchanged(&target_dir, &entry, inode) {
                     continue;
                 }
                 self.remove_drafted(&target_dir, &name)?;
             }
+            let path = path.join(&name);
             let (metadata, is_drafted) = (entry.metadata()?, drafted_inode.is_some());
             let original = ReleaseEntry { entry, name, path, metadata, is_drafted };
             self.copy_entry(&target_dir, original, &mut copied)?;
@@ -180,31 +181,29 @@ impl ViewCopier<'_> {
         Ok(copied)
     }
 
-    /// Returns the content of a file whose `inode` both the draft and the served view have, if that is
-    /// still right. This is so for most files, and takes at most one system call.
-    fn content_if_unchanged(
-        &self,
-        target_dir: &TargetDir<'_>,
-        (original, path): (&DirEntry, &Path),
-        inode: u64,
-    ) -> Option<EntryContent> {
-        let entry = self.locked.directory.manifest.as_ref()?.get(path.to_str()?)?;
-        let (EntryKind::File { mode, .. }, content) =
-            (&entry.kind, EntryContent::from_chunks(entry.kind.chunks())?)
-        else {
-            return None;
-        };
+    /// Returns whether a file whose `inode` both the draft and the served view have is still right. This is
+    /// so for most files, and takes at most one system call.
+    fn is_unchanged(&self, target_dir: &TargetDir<'_>, original: &DirEntry, inode: u64) -> bool {
+        let Some(manifest) = &self.locked.directory.manifest else { return false };
         if self.shared_tree.is_some() {
-            return (original.ino() == inode).then_some(content);
+            return original.ino() == inode;
         }
-        let stat = target_dir.handle.stat(original.file_name()).ok()?;
+        let name = original.file_name();
+        let path = target_dir.path.join(&name);
+        let entry = path.to_str().and_then(|path| manifest.get(path));
+        let (Some(EntryKind::File { mode, .. }), Some(content), Ok(stat)) = (
+            entry.map(|it| &it.kind),
+            entry.and_then(EntryContent::from_entry),
+            target_dir.handle.stat(name),
+        ) else {
+            return false;
+        };
         // A file that not everybody may read gets the owner that it has in the store.
-        let is_unchanged = mode & 0o004 != 0
-            && self.served_record.as_ref()?.is_from_release(path, &content)
+        mode & 0o004 != 0
+            && self.served_record.as_ref().is_some_and(|it| it.is_from_release(&path, &content))
             && (stat.st_uid, u64::from(stat.st_mode & 0o7777))
                 == (self.user, u64::from(mode & RELEASE_MODE_BITS))
-            && self.locked.hashes.cache.get((&stat).into()) == content.digest();
-        is_unchanged.then_some(content)
+            && self.locked.hashes.cache.get((&stat).into()) == content.digest()
     }
 
     fn remove_drafted(
@@ -237,7 +236,10 @@ impl ViewCopier<'_> {
             ));
             return Ok(());
         }
-        let content = self.content(&original)?;
+        // Only a file that the manifest lacks is read, such as an asset of another release.
+        let known_content = self.content_in_manifest(&original);
+        let is_in_manifest = known_content.is_some();
+        let content = known_content.map_or_else(|| read_content(&original.entry.path()), Ok)?;
         let update_mtime = |metadata: Metadata| {
             let may_equal = self
                 .served_record
@@ -262,7 +264,9 @@ impl ViewCopier<'_> {
             (None, false) if self.link_served(target_dir, &original, &content)? => {}
             (None, false) => update_mtime(self.add_file(target_dir, &original, &content)?)?,
         }
-        copied.files.push((record_key(&original.path), content));
+        copied
+            .other_entries
+            .extend((!is_in_manifest).then(|| (record_key(&original.path), content)));
         copied.changed.push(target_dir.path.to_owned());
         copied.changed.extend(original.metadata.is_file().then_some(original.path));
         Ok(())
@@ -290,16 +294,10 @@ impl ViewCopier<'_> {
         Ok(matching_metadata)
     }
 
-    /// Returns the content of a release entry. Only a file that the manifest lacks is read, such as
-    /// an asset of another release.
-    fn content(
-        &self,
-        ReleaseEntry { entry, path, metadata, .. }: &ReleaseEntry,
-    ) -> io::Result<EntryContent> {
-        let manifest = self.locked.directory.manifest.as_ref().filter(|_| metadata.is_file());
-        let known = manifest
-            .and_then(|it| EntryContent::from_chunks(it.get(path.to_str()?)?.kind.chunks()));
-        known.map_or_else(|| read_content(&entry.path()), Ok)
+    fn content_in_manifest(&self, original: &ReleaseEntry) -> Option<EntryContent> {
+        let manifest = self.locked.directory.manifest.as_ref();
+        let manifest = manifest.filter(|_| original.metadata.is_file())?;
+        EntryContent::from_entry(manifest.get(original.path.to_str()?)?)
     }
 
     /// Hard-links the store's file, if this view shares them.

@@ -65,7 +65,7 @@ impl View {
 
     pub(super) fn record(self, views: &DirHandle) -> Option<ViewRecord> {
         let bytes = fs::read(views.join(self.record_name())).ok()?;
-        serde_json::from_slice(&bytes).ok().filter(|it: &ViewRecord| it.view == self.name())
+        ViewRecord::decode(&bytes).filter(|it| it.view == self.name())
     }
 
     pub(super) fn link_name(self) -> String {
@@ -155,7 +155,7 @@ impl LockedDirectory<'_> {
 
     /// Replaces a view's record. It lists the release's files, so only the daemon may read it.
     pub(super) fn write_record(&self, view: View, record: &ViewRecord) -> io::Result<()> {
-        let (temporary_path, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
+        let (temporary_path, bytes) = (self.views.join(NEW_RECORD), record.encode()?);
         self.directory.draft.last_record().take_if(|(_, it)| it.view == record.view);
         fs_step::fault_point()?;
         self.views.remove_all(NEW_RECORD)?;

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use baton_host::hash_cache::HashCache;
 use baton_host::store::{digest, read_digest};
 use baton_mesh::chunk::ChunkRef;
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use rustix::fs::{Mode, OFlags, open};
 use serde::{Deserialize, Serialize};
 
@@ -52,13 +53,14 @@ impl EntryContent {
         }
     }
 
-    /// Returns the content of a file of a manifest, unless it is empty.
-    pub(super) fn from_chunks(chunks: &[ChunkRef]) -> Option<Self> {
-        match chunks {
-            [] => None,
-            [chunk] => Some(Self::File(chunk.hash.0.into())),
-            chunks => Some(Self::Chunks(chunks.to_vec())),
-        }
+    /// Returns the content of a manifest's entry, if that is a file.
+    pub(super) fn from_entry(entry: &ManifestEntry) -> Option<Self> {
+        let EntryKind::File { chunks, .. } = &entry.kind else { return None };
+        Some(match chunks.as_slice() {
+            [] => Self::File(blake3::hash(b"")),
+            [chunk] => Self::File(chunk.hash.0.into()),
+            _ => Self::Chunks(chunks.clone()),
+        })
     }
 
     pub(super) fn digest(&self) -> Option<blake3::Hash> {
@@ -86,7 +88,8 @@ mod hexadecimal {
     }
 }
 
-/// Entries of a view that may be deleted, as long as they still have the recorded content.
+/// Entries of a view that may be deleted, as long as they still have the recorded content. Its file has one
+/// line of JSON, and then the encoded manifest, if there is one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ViewRecord {
     /// Name of the view. An older baton may have given its number to another one.
@@ -94,9 +97,15 @@ pub(super) struct ViewRecord {
     /// Owner and mode of the view when baton last checked.
     #[serde(rename = "limits")]
     pub(super) permissions: DirPermissions,
-    /// Entries that baton copied from the release.
+    /// Describes most files that baton copied from the release.
+    #[serde(skip)]
+    pub(super) manifest: Option<Arc<Manifest>>,
+    /// Paths of the manifest that the view lacks, with all that is below them.
+    #[serde(default, rename = "left_out")]
+    pub(super) excluded_paths: Vec<PathBuf>,
+    /// The other entries that baton copied from the release.
     #[serde(rename = "made")]
-    pub(super) release_entries: HashMap<String, EntryContent>,
+    pub(super) other_entries: HashMap<String, EntryContent>,
     /// Entries that users wrote, and that are already hard-linked into the user data directory.
     #[serde(rename = "kept")]
     pub(super) archived_entries: BTreeMap<String, EntryContent>,
@@ -112,19 +121,62 @@ impl ViewRecord {
         Self {
             view,
             permissions,
-            release_entries: HashMap::new(),
+            manifest: None,
+            excluded_paths: Vec::new(),
+            other_entries: HashMap::new(),
             archived_entries: BTreeMap::new(),
         }
     }
 
-    /// Returns the contents with which an entry may be deleted.
-    pub(super) fn contents(&self, path: &Path) -> impl Iterator<Item = &EntryContent> {
+    pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = serde_json::to_vec(self)?;
+        if let Some(manifest) = &self.manifest {
+            bytes.push(b'\n');
+            bytes.append(&mut manifest.encode());
+        }
+        Ok(bytes)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+        let record = serde_json::from_slice(parts.next()?).ok()?;
+        let manifest = parts.next().map(Manifest::decode).transpose().ok()?;
+        Some(Self { manifest: manifest.map(Arc::new), ..record })
+    }
+
+    fn content_in_view(&self, entry: &ManifestEntry) -> Option<EntryContent> {
+        let path = Path::new(entry.path.as_str());
+        let is_excluded = self.excluded_paths.iter().any(|excluded| path.starts_with(excluded));
+        EntryContent::from_entry(entry).filter(|_| !is_excluded)
+    }
+
+    /// Returns what baton copied from the release to this path.
+    pub(super) fn release_content(&self, path: &Path) -> Option<EntryContent> {
         let key = path.to_string_lossy();
-        self.archived_entries.get(&*key).into_iter().chain(self.release_entries.get(&*key))
+        let in_manifest = || self.content_in_view(self.manifest.as_ref()?.get(&key)?);
+        self.other_entries.get(&*key).cloned().or_else(in_manifest)
+    }
+
+    /// Returns all entries that baton copied from the release.
+    pub(super) fn release_entries(&self) -> impl Iterator<Item = (&Path, EntryContent)> {
+        let files = self.manifest.iter().flat_map(|manifest| manifest.entries());
+        let files =
+            files.filter(|entry| !self.other_entries.contains_key(entry.path.as_str())).filter_map(
+                |entry| Some((Path::new(entry.path.as_str()), self.content_in_view(entry)?)),
+            );
+        files.chain(
+            self.other_entries.iter().map(|(path, content)| (path.as_ref(), content.clone())),
+        )
+    }
+
+    /// Returns the contents with which an entry may be deleted.
+    pub(super) fn contents(&self, path: &Path) -> impl Iterator<Item = EntryContent> {
+        let archived = self.archived_entries.get(&*path.to_string_lossy());
+        archived.cloned().into_iter().chain(self.release_content(path))
     }
 
     pub(super) fn is_from_release(&self, path: &Path, content: &EntryContent) -> bool {
-        self.release_entries.get(&*path.to_string_lossy()) == Some(content)
+        self.release_content(path).as_ref() == Some(content)
     }
 }
 

@@ -10,7 +10,7 @@ use baton_base::id::ChunkHash;
 use baton_host::modified_files::{ExpectedContent, ModifiedFiles};
 
 use super::locked::View;
-use super::record::EntryContent;
+use super::record::{EntryContent, ViewRecord};
 use super::user_data::is_same_file;
 use super::{CURRENT, DirHandle, GroupDirectory, stable};
 
@@ -46,10 +46,7 @@ impl GroupDirectory {
                 .ok()
                 .map(drop)
         };
-        for (path, content) in
-            view.record(&views).into_iter().flat_map(|record| record.release_entries)
-        {
-            let path = Path::new(&path);
+        for (path, content) in view.record(&views).iter().flat_map(ViewRecord::release_entries) {
             // A file hidden by a mount is never served.
             if mounts.iter().any(|mount| path.starts_with(mount)) {
                 continue;

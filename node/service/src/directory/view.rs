@@ -78,11 +78,13 @@ impl LockedDirectory<'_> {
         if !readers.is_empty() {
             permissions.mode |= 0o055;
         }
-        let CopiedEntries { directories, files: release_entries, changed } =
+        let CopiedEntries { directories, other_entries, changed } =
             self.copy_release(view.release, tree, link_mode, &|| false)?;
         unsynced.add(changed);
         let mut record = ViewRecord {
-            release_entries: release_entries.into_iter().collect(),
+            manifest: directory.manifest.clone(),
+            excluded_paths: self.excluded_paths(view.release, link_mode),
+            other_entries: other_entries.into_iter().collect(),
             ..ViewRecord::new(view.name(), permissions)
         };
         let local_dir = match link_mode {
@@ -92,7 +94,11 @@ impl LockedDirectory<'_> {
         let new_view = DirHandle::open(&view_root)?;
         let mut add_link = |path: &Path, target: &Path| {
             let parent = new_view.follow_or_create(path.parent().unwrap_or(path))?;
-            unsynced.add(path.ancestors().skip(1).map(Path::to_owned));
+            // A link of the release on the way leads to other directories than the path names.
+            match new_view.open_subdir(path.parent().unwrap_or(path)) {
+                Ok(_) => unsynced.add(path.ancestors().skip(1).map(Path::to_owned)),
+                Err(_) => unsynced = UnsyncedEntries::Any,
+            }
             fs_step::symlink(target, &parent.join(path.file_name().unwrap_or_default()))
         };
         for persisted_path in directory.outermost_persist_paths() {
@@ -102,7 +108,7 @@ impl LockedDirectory<'_> {
             let location = writable::backing_dir(&directory.writable_root(view.release), path);
             add_link(path, &location)?;
             record
-                .release_entries
+                .other_entries
                 .insert(record_key(path), EntryContent::Link(record_key(&location)));
         }
         if self.current().is_none() {
@@ -206,7 +212,7 @@ impl LockedDirectory<'_> {
                 let to = parent.join(path.file_name().unwrap_or_default());
                 if to.symlink_metadata().is_err() {
                     copy_with_metadata(location, &to).inspect_err(|_| _ = fs::remove_file(&to))?;
-                    record.release_entries.insert(record_key(&path), read_content(&to)?);
+                    record.other_entries.insert(record_key(&path), read_content(&to)?);
                 }
                 Ok(())
             })?;
@@ -256,9 +262,10 @@ impl LockedDirectory<'_> {
                 return Ok(());
             }
             let parent = served_dir.open_subdir(path.parent().unwrap_or(&path)).ok();
+            let content = record.as_ref().and_then(|it| it.contents(&path).next());
             let served = parent.as_ref().map(|parent| ServedFile {
                 path: parent.join(path.file_name().unwrap_or_default()),
-                content_if_equal: record.as_ref().and_then(|it| it.contents(&path).next()),
+                content_if_equal: content.as_ref(),
             });
             self.set_mtime((location, metadata), served, false)
         })

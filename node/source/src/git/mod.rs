@@ -248,7 +248,7 @@ impl Repository {
                 result => result?,
             }
         }
-        let pointers = DirectoryScan::new(directory).lfs_pointers(directory);
+        let pointers = DirectoryScan::new(directory).lfs_pointers;
         let unfetched_pointers = if lfs_args.is_empty() {
             split_by_lfs(directory, pointers.clone()).0
         } else {

@@ -81,7 +81,7 @@ impl ImageLayout {
     /// which is awaited only then.
     pub(super) async fn select(
         directory: &Path,
-        server_architecture: impl Future<Output = Option<String>>,
+        server_architecture: impl Future<Output = Result<Option<String>, String>>,
     ) -> Result<Self, String> {
         let mut images = Self::read_all(directory)?;
         let architectures =
@@ -89,7 +89,7 @@ impl ImageLayout {
         if architectures.len() > 1 {
             let platforms =
                 format!("holds images for {}", Vec::from_iter(architectures).join(", "));
-            let Some(wanted) = server_architecture.await else {
+            let Some(wanted) = server_architecture.await? else {
                 return Err(format!(
                     "{platforms}, and baton knows no single CPU of the servers. Save only the image for their platform"
                 ));
@@ -125,18 +125,11 @@ impl ImageLayout {
             .take(DOCUMENTS_MAX)
             .map(|it| Self::new(directory, it))
             .collect::<Result<Vec<_>, _>>()?;
-        // An index also names platforms that were never pulled, and so have no files.
-        let (indexed, errors): (Vec<_>, Vec<_>) = has_index
-            .then(|| follow_index(directory))
-            .into_iter()
-            .flatten()
-            .partition(Result::is_ok);
-        images.extend(indexed.into_iter().flatten());
+        if has_index {
+            images.extend(follow_index(directory)?);
+        }
         if images.is_empty() {
-            return Err(errors
-                .into_iter()
-                .find_map(Result::err)
-                .unwrap_or_else(|| "its index leads to no image".to_owned()));
+            return Err("its index leads to no image".to_owned());
         }
         let mut distinct = BTreeMap::<String, Self>::new();
         for image in images {
@@ -174,40 +167,60 @@ impl ImageLayout {
     }
 }
 
-/// Returns the images below `index.json`, and an error for each entry that leads to none.
-fn follow_index(directory: &Path) -> Vec<Result<ImageLayout, String>> {
-    let (mut pending, mut images) =
-        (VecDeque::from([("index.json".to_owned(), Vec::new())]), Vec::new());
+/// Entry of an index that has not been read yet.
+struct PendingEntry {
+    path: String,
+    tags: Vec<String>,
+    /// The topmost document that stands for the same image on all platforms.
+    image: Option<String>,
+}
+
+/// Returns the images below `index.json`. An index also names platforms that were never pulled, and so
+/// have no files. But each image must be whole for one platform.
+fn follow_index(directory: &Path) -> Result<Vec<ImageLayout>, String> {
+    let root = PendingEntry { path: "index.json".to_owned(), tags: Vec::new(), image: None };
+    let (mut pending, mut results) = (VecDeque::from([root]), BTreeMap::<_, Vec<_>>::new());
     for _ in 0..DOCUMENTS_MAX {
-        let Some((path, names)) = pending.pop_front() else { break };
-        match contained_file(directory, &path).and_then(|file| read_json(&file)) {
+        let Some(PendingEntry { path, tags, image }) = pending.pop_front() else { break };
+        let result = match contained_file(directory, &path).and_then(|file| read_json(&file)) {
             Ok(OciDocument::Manifest { config, layers }) => {
                 let layers = layers.iter().map(Descriptor::path).collect();
-                images.push(ImageLayout::new(
-                    directory,
-                    &SaveManifest { config: config.path(), layers, repo_tags: Some(names) },
-                ));
+                let manifest =
+                    SaveManifest { config: config.path(), layers, repo_tags: Some(tags) };
+                ImageLayout::new(directory, &manifest)
             }
             Ok(OciDocument::Index { manifests }) => {
                 // Skip attestations, whose OS is "unknown".
                 let linux = manifests.into_iter().filter(|it| {
                     it.platform.as_ref().is_none_or(|platform| platform.os == "linux")
                 });
-                pending.extend(linux.take(DOCUMENTS_MAX).map(|descriptor| {
-                    (
-                        descriptor.path(),
-                        names
+                pending.extend(linux.take(DOCUMENTS_MAX).map(|entry| {
+                    PendingEntry {
+                        path: entry.path(),
+                        image: image
+                            .clone()
+                            .or_else(|| entry.platform.is_none().then(|| entry.path())),
+                        tags: tags
                             .iter()
                             .cloned()
-                            .chain(descriptor.annotations.and_then(|it| it.name))
+                            .chain(entry.annotations.and_then(|it| it.name))
                             .collect(),
-                    )
+                    }
                 }));
+                continue;
             }
-            Err(error) => images.push(Err(error)),
+            Err(error) => Err(error),
+        };
+        results.entry(image).or_default().push(result);
+    }
+    let mut images = Vec::new();
+    for platforms in results.into_values() {
+        let has_whole_platform = platforms.iter().any(Result::is_ok);
+        for result in platforms.into_iter().filter(|it| it.is_ok() || !has_whole_platform) {
+            images.push(result?);
         }
     }
-    images
+    Ok(images)
 }
 
 /// Resolves `name` to a file inside `directory`. An untrusted archive could name any file on this
@@ -245,7 +258,7 @@ mod tests {
             .for_each(|(name, text)| std::fs::write(directory.path().join(name), text).unwrap());
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(ImageLayout::select(directory.path(), async {
-            architecture.map(str::to_owned)
+            Ok(architecture.map(str::to_owned))
         }))
     }
 
@@ -292,6 +305,17 @@ mod tests {
         assert!(select(&files, Some("riscv64")).unwrap_err().ends_with("--platform linux/riscv64"));
         assert!(read(&files).unwrap_err().starts_with("holds images for amd64, arm64, and"));
         assert!(read(&files[..6]).unwrap().config.ends_with("arm"));
+    }
+
+    #[test]
+    fn damaged_image_does_not_leave_the_choice_to_the_other_one() {
+        let result = read(&[
+            ("index.json", r#"{"manifests":[{"digest":"a"},{"digest":"b"}]}"#),
+            ("blobs/a", r#"{"config":{"digest":"c"},"layers":[]}"#),
+            ("blobs/b", r#"{"config":{"digest":"lost"},"layers":[]}"#),
+            ("blobs/c", r#"{"rootfs":{"diff_ids":[]}}"#),
+        ]);
+        assert_eq!(result.unwrap_err(), "has no file blobs/lost");
     }
 
     #[test]

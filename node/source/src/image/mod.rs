@@ -95,10 +95,16 @@ pub async fn add_to_release(
     image: &str,
     engine: Option<ContainerEngine>,
     tree: &Path,
-    server_architecture: impl Future<Output = Option<String>>,
+    server_architecture: impl Future<Output = Result<Option<String>, CommandError>>,
 ) -> Result<Version, CommandError> {
     let scratch = temporary_directory()?;
     let directory = unpack_image(image, engine, scratch.path()).await?;
+    let server_architecture = async {
+        let reason = |error: CommandError| {
+            format!("has several platforms, and the servers' CPU is unknown: {}", error.message)
+        };
+        server_architecture.await.map_err(reason)
+    };
     let layout = ImageLayout::select(&directory, server_architecture).await;
     let layout = layout.map_err(|reason| CommandError::refused(format!("{image}: {reason}")))?;
     let id = write(&layout, tree, scratch.path())

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::driver::SeededUpload;
 use axum::Json;
 use axum::extract::State;
 use baton_api::version_names::VERSION_ATTEMPTS;
@@ -21,7 +22,7 @@ pub(crate) async fn seed(
     State(node): NodeExtractor,
     Body(body): Body<SeedRequest>,
 ) -> Reply<view::SeedResult> {
-    let SeedRequest { source, service, version, origin, build, job, source_kind } = body;
+    let SeedRequest { source, service, version, origin, build, job, source_kind, upload } = body;
     seed_and_register(
         &node,
         SeedSpec {
@@ -32,7 +33,7 @@ pub(crate) async fn seed(
             build,
             job: job.map(BuildJob),
             source_kind,
-            upload: None,
+            upload: upload.map(SeededUpload::Files),
         },
     )
     .await

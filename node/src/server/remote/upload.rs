@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::driver::SeededUpload;
 use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -111,8 +112,10 @@ async fn seed(
     let find =
         move || receiver.find_release(head.clone()).map(|chunks| UploadedRelease { head, chunks });
     let release = Arc::new(run_blocking(find).await??);
-    let seed =
-        SeedSpec { upload: Some(Arc::clone(&release)), ..release_file_seed("the release".into()) };
+    let seed = SeedSpec {
+        upload: Some(SeededUpload::Release(Arc::clone(&release))),
+        ..release_file_seed("the release".into())
+    };
     let Json(seeded) = match releases::try_seed_and_register(node, seed).await {
         Ok(registration) => registration?,
         Err(SeedError::Incomplete(_)) => return Ok(UploadResponse::Incomplete),
