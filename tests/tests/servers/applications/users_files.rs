@@ -22,9 +22,11 @@ const CONVERTED: &str = r#"{"user": "www-data", "show_release": false, "workers"
     "stop_signal": 15, "stop_seconds": 5, "lines": ["LimitNOFILE=4096"]}}"#;
 
 /// Changes to a group that has only its port set. Together they cover every key of the schema.
-const CHANGES: [&str; 21] = [
+const CHANGES: [&str; 23] = [
     "directory = '/srv/shop'",
     "directory = '/srv/shop'\nactivate = 'true'",
+    "directory = '/srv/shop'\ncheck = 'true'",
+    "directory = '/srv/shop'\nowner = 'www-data'",
     "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
     "user = 'www-data'",
     "group_env = false",

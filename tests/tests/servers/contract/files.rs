@@ -67,6 +67,7 @@ fn static_site_follows_its_release_rules_after_rollback_and_on_a_new_server() {
     }
 
     web1.output("ln -s dist site/link && echo upload >site/media/a.html");
+    web1.output("baton group set web --intended hidden-files:media");
     for (rules, expected) in [
         ("root = 'link'", "is a link"),
         ("root = 'media'", "persist keeps media"),

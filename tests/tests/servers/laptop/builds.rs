@@ -64,7 +64,7 @@ fn a_build_is_reused_only_with_the_same_variables() {
     run_as_user(laptop, "baton run -g staging -- printenv TOKEN", 1);
 
     assert_contains_all(
-        &run_as_user(laptop, &format!("baton plan {version} -g web"), 0),
+        &run_as_user(laptop, &format!("baton plan {version} -g web"), 2),
         &["the values that staging has for API,"],
     );
     assert_contains_all(
@@ -91,7 +91,7 @@ fn a_build_is_reused_only_with_the_same_variables() {
 
     let sparse = "git sparse-checkout set --no-cone /baton.toml && baton plan -g web";
     assert_contains_all(
-        &run_as_user(laptop, sparse, 0),
+        &run_as_user(laptop, sparse, 2),
         &["lacks parts of its commit", "settings.py"],
     );
 }

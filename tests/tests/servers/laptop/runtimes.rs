@@ -151,7 +151,7 @@ fn workspace_members_deploy_from_their_directory_and_from_the_repository() {
     );
     assert_eq!(
         lab["lb1"].output("curl -sf -w ', ' web2:8001 web2:8002"),
-        "shared api 24, shared admin 24,"
+        "shared api 26, shared admin 26,"
     );
     assert_contains_all(
         &run_as_user(
