@@ -1,4 +1,4 @@
-//! Carries out a plan of [`baton_rollout::workflow`]: work on several servers, in turn.
+//! Carries out a plan of [`baton_operations::workflow`]: work on several servers, in turn.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::wait::poll_interval;
-use baton_rollout::workflow::{WorkflowBlocker, WorkflowProgress, WorkflowStep};
+use baton_operations::workflow::{WorkflowBlocker, WorkflowProgress, WorkflowStep};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 

@@ -16,9 +16,10 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::cluster::balancers::{CertificateReport, CertificateState, Urgency};
+use baton_rollout::cluster::balancers::{CertificateReport, CertificateState};
 use baton_rollout::cluster::settings::definition::GroupDomains;
-use baton_rollout::domain::Domain;
+use baton_traffic::site::certificate::Urgency;
+use baton_traffic::site::domain::Domain;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;

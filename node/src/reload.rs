@@ -12,7 +12,7 @@ use crate::driver::NodeHandle;
 use baton_base::time::Instant;
 use baton_host::config::{Config, GroupDefinitions, GroupSources};
 use baton_protocol::node::Node;
-use baton_rollout::workflow::reloads::ReloadQueue;
+use baton_rollout::agent::reloads::ReloadQueue;
 use baton_service::kind::InitSystem;
 use baton_service::services::{classify_groups, find_orphaned_slot};
 

@@ -15,7 +15,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
-use baton_rollout::agent::address_choice::AddressPreference;
+use baton_operations::address_choice::AddressPreference;
 use baton_rollout::agent::server_list::{
     ListCandidate, ListDebouncer, ServerList, ServerListBlocker, allowed_ports, next_list,
 };

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use baton_balancer::domains::challenge::likely_public_address;
 use baton_balancer::site_frontend::SiteFrontend;
-use baton_rollout::agent::visit::NEW_RESPONSE_TIMEOUT;
 use baton_service::visit::VisitClient;
 use baton_spec::http_probe::HttpProbeOptions;
+use baton_traffic::visit::NEW_RESPONSE_TIMEOUT;
 
 /// Returns the URL of a site's front page, and a client that sends baton's test requests to it
 /// through the balancer.

@@ -21,11 +21,11 @@ use baton_mesh::swarm::SwarmMessage;
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::SignedPortion;
-use baton_rollout::agent::balancer::TrafficUpdate;
 use baton_rollout::agent::report::HealthReport;
-use baton_rollout::agent::visit::VisitMessage;
 use baton_rollout::cluster::command::JoinCandidate;
 use baton_rollout::cluster::signed_command::SignedCommand;
+use baton_traffic::balancer::reading::TrafficUpdate;
+use baton_traffic::visit::VisitMessage;
 
 /// Control message. New variants are added at the end, each marked with its level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use baton_api::wait::observe_until;
 use baton_api::wall_clock::unix_time;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
-use baton_rollout::monitor::problem_tracker::CONFIRM_DELAY_SECS;
+use baton_operations::monitor::problem_tracker::CONFIRM_DELAY_SECS;
 
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, or_dash, print_line, show, single_line};

@@ -8,7 +8,7 @@ use baton_files::text_file;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::values::ConfigValue as _;
 use baton_rollout::cluster::settings::definition::GroupDomains;
-use baton_rollout::domain::Domain;
+use baton_traffic::site::domain::Domain;
 
 /// Keyword that removes a group's domains or certificate.
 const NONE: &str = "none";

@@ -5,7 +5,7 @@ use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_rollout::cluster::document::DEFAULT_FRONT_PORT;
 use baton_rollout::cluster::document::values::ConfigValue as _;
-use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH, IpNetwork};
+use baton_traffic::balancer::external::{ExternalBalancer, HEALTH_PATH, IpNetwork};
 
 /// Options for a group whose users come through a balancer that baton cannot read.
 #[derive(Debug, Default, clap::Args)]

@@ -13,7 +13,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{compare_names, format_duration, list_names};
 use baton_base::id::GroupName;
-use baton_rollout::workflow::turns::{TurnCandidate, TurnPlan};
+use baton_operations::workflow::turns::{TurnCandidate, TurnPlan};
 
 use crate::options::global::GlobalOptions;
 use crate::provision::steps::MeshHandle;

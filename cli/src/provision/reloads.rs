@@ -6,8 +6,8 @@ use baton_api::exit::CommandError;
 use baton_api::view::{MeshStatus, NodeView};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::workflow::turns::{TurnCandidate, TurnPlan};
-use baton_rollout::workflow::{WorkflowProgress, WorkflowStep};
+use baton_operations::workflow::turns::{TurnCandidate, TurnPlan};
+use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
 use serde_json::Value;
 
 use super::servers::ProvisionTarget;

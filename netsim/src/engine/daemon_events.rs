@@ -5,14 +5,14 @@ use core::time::Duration;
 
 use baton_base::disk::WriteToken;
 use baton_base::id::NodeId;
+use baton_base::slot::Slot;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::real_site::SiteVisitResult;
 use baton_rollout::agent::worker_limits::WorkerLimits;
-use baton_rollout::slot::Slot;
+use baton_traffic::visit::real_site::SiteVisitResult;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::outputs::confirms_early;

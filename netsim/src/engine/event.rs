@@ -1,6 +1,7 @@
 //! Events of the simulation.
 
 use baton_base::id::{PermitId, ReleaseId};
+use baton_base::slot::Slot;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::ObjectId;
@@ -8,7 +9,6 @@ use baton_protocol::node::{Operation, OperationError, OperationResponse};
 use baton_rollout::agent::controller::TrafficHook;
 use baton_rollout::agent::shutdown;
 use baton_rollout::cluster::job::RunId;
-use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::faults::fault::Fault;

@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::rng::Rng;
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
+use baton_guard::request_counts::{Details, RequestCount};
+use baton_guard::routes::counts::{RequestOutcome, RouteCount};
 use baton_protocol::node::Input;
-use baton_rollout::agent::balancer::{
+use baton_traffic::balancer::reading::{
     AgentCheckState, BackendServer as Seen, BalancerStatus, Weighting,
 };
-use baton_rollout::agent::request_counts::{Details, RequestCount};
-use baton_rollout::agent::routes::{RequestOutcome, RouteCount};
-use baton_rollout::agent::upstream_selection::{AgentCheckResponse, UpstreamState, weights};
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::slot::Slot;
+use baton_traffic::balancer::upstream_selection::{AgentCheckResponse, UpstreamState, weights};
+use baton_traffic::balancer::weight::Weight;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -6,14 +6,14 @@ use core::time::Duration;
 
 use baton_base::id::{ReleaseId, Sequence};
 use baton_base::time::Instant;
+use baton_operations::follow::{
+    Attempt, AttemptOutcome, CHECK_INTERVAL_MIN, FollowFacts, FollowStep, Follower, KnownRelease,
+    PastPhase, ReleaseChoice, RolloutSummary, TargetReport,
+};
 use baton_protocol::node::{Node, Operation, OperationError, OperationResponse};
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
-use baton_rollout::follow::{
-    Attempt, AttemptOutcome, CHECK_INTERVAL_MIN, FollowFacts, FollowStep, Follower, KnownRelease,
-    PastPhase, ReleaseChoice, RolloutSummary, TargetReport,
-};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

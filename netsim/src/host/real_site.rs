@@ -5,8 +5,8 @@ use core::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_protocol::node::Input;
-use baton_rollout::agent::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
-use baton_rollout::agent::visit::{BalancerSite, VisitResponse, VisitResult};
+use baton_traffic::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
+use baton_traffic::visit::{BalancerSite, VisitResponse, VisitResult};
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};

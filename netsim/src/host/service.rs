@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
+use baton_base::slot::Slot;
 use baton_protocol::node::settings::DecryptedRevision;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction, TrafficHook};
 use baton_rollout::agent::port_owner::{ForeignProcess, Listener, PortCheck, PortCheckResult};
 use baton_rollout::agent::service::{Connections, ServiceEvent};
 use baton_rollout::agent::warm_up::WarmUp;
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::slot::Slot;
+use baton_traffic::balancer::weight::Weight;
 
 use crate::engine::event::ProcessStep;
 use crate::host::shared_socket::SocketStart;

@@ -5,11 +5,11 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
+use baton_base::slot::Slot;
 use baton_protocol::node::Input;
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::{VisitResponse, VisitResult};
-use baton_rollout::slot::Slot;
+use baton_traffic::visit::{VisitResponse, VisitResult};
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host, ProcessStep};

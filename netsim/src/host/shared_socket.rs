@@ -8,9 +8,9 @@
 use core::time::Duration;
 
 use baton_base::id::ReleaseId;
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::slot::Slot;
 
 use crate::host::service::ProcessState;
 use crate::host::simulated_host::SimulatedHost;

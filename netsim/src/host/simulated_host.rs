@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use baton_base::id::{LogIndex, PermitId, ReleaseId, RequestId};
+use baton_base::slot::{SideBySide, Slot};
 use baton_base::time::Instant;
 use baton_protocol::node::settings::ProcessSettings;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation};
-use baton_rollout::slot::{SideBySide, Slot};
 
 use crate::faults::disks::DiskDefect;
 use crate::faults::liar::Liar;

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::canary::Weight;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::policy::RolloutStrategy;
 use baton_rollout::cluster::rollout::Rollout;
-use baton_rollout::slot::Slot;
+use baton_traffic::balancer::weight::Weight;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -2,9 +2,9 @@
 //! (rules Ports and Leaving). A slot (the place of one instance) changes its port, and a full
 //! member leaves its group, only while it serves nobody.
 
+use baton_base::slot::Slot;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::slot::Slot;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -9,8 +9,8 @@ use baton_base::time::UnixTime;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::job::{RunId, RunResult, ScheduledJob};
 use baton_rollout::cluster::task::TaskOutcome;
-use baton_rollout::monitor::event::EventKind;
-use baton_rollout::monitor::observer::Observer;
+use baton_rollout::events::event::EventKind;
+use baton_rollout::events::observer::Observer;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

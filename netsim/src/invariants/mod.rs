@@ -64,6 +64,7 @@ use baton_base::codec;
 use baton_base::disk::{DiskKey, WriteBatch};
 use baton_base::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
 use baton_base::level::Level;
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_mesh::consensus::Voter;
 use baton_protocol::node::{Node, Operation, OperationError, OperationResponse};
@@ -73,7 +74,6 @@ use baton_rollout::agent::journal::Journal;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::signed_command::CommandEnvelope;
-use baton_rollout::slot::Slot;
 
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::TriggerEvent;

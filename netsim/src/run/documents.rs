@@ -1,5 +1,5 @@
 //! Simulated operators who edit the group document (the group's shared configuration): they change
-//! its ports, and remove a server. The plans of `baton_rollout::workflow` decide about the restarts
+//! its ports, and remove a server. The plans of `baton_operations::workflow` decide about the restarts
 //! that follow, as they do for the command line and the daemon.
 
 use core::time::Duration;
@@ -7,22 +7,22 @@ use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
+use baton_base::slot::{SideBySide, Slot};
 use baton_protocol::node::Operation;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::ports::slot_ports;
 use baton_rollout::cluster::group::Ports;
-use baton_rollout::slot::{SideBySide, Slot};
 
 use super::driver::{POLL_INTERVAL, RunDriver};
 use super::mesh::group;
 use super::operators::submit;
 use crate::engine::event::Host;
 use crate::engine::world::World;
+use baton_operations::workflow::document_change::{ChangeObservation, ChangeTurn};
+use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
+use baton_rollout::agent::reloads::ReloadQueue;
 use baton_rollout::cluster::document::preview::{ChangePreview, ServerPreflight};
 use baton_rollout::cluster::settings::definition::ServiceLayout;
-use baton_rollout::workflow::document_change::{ChangeObservation, ChangeTurn};
-use baton_rollout::workflow::reloads::ReloadQueue;
-use baton_rollout::workflow::{WorkflowProgress, WorkflowStep};
 
 /// Average number of polls between two changes.
 const POLLS_PER_CHANGE: u64 = 40;

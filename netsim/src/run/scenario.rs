@@ -8,10 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_base::level::Level;
+use baton_base::slot::SideBySide;
 use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::policy::{PolicyChange, RolloutStrategy};
 use baton_rollout::cluster::rollout::RolloutPhase;
-use baton_rollout::slot::SideBySide;
 use baton_spec::service::OnTimeout;
 use serde::Deserialize;
 

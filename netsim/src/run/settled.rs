@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::canary::Weight;
 use baton_rollout::cluster::group::MemberState;
 use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_traffic::balancer::weight::Weight;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;

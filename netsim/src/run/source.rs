@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use baton_base::id::RolloutId;
 use baton_base::time::Instant;
-use baton_rollout::follow::{FollowTarget, PastPhase, RolloutSummary};
+use baton_operations::follow::{FollowTarget, PastPhase, RolloutSummary};
 use serde::Deserialize;
 
 use crate::engine::world::World;

@@ -4,10 +4,10 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use baton_operations::workflow::turns::{TurnCandidate, TurnPlan};
+use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
 use baton_protocol::node::Operation;
 use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::workflow::turns::{TurnCandidate, TurnPlan};
-use baton_rollout::workflow::{WorkflowProgress, WorkflowStep};
 
 use super::driver::{POLL_INTERVAL, RunDriver};
 use super::mesh::group;

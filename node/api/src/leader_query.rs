@@ -5,7 +5,7 @@ use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::cluster::policy::Policy;
-use baton_rollout::monitor::observer::MemberOutage;
+use baton_rollout::events::observer::MemberOutage;
 use serde::{Deserialize, Serialize};
 
 use super::view;

@@ -40,6 +40,6 @@ pub mod wait;
 pub mod wall_clock;
 
 pub use baton_rollout::fix;
-pub use baton_rollout::monitor::problem as problems;
+pub use baton_rollout::problem as problems;
 pub use command_names::with_current_names;
 pub use leader_query::LeaderQuery;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
+use baton_operations::proxy_chain::{ChainBalancer, ProxyChain};
 use baton_protocol::node::Node;
 use baton_release::build::EarlierBuild;
 use baton_release::header::Header;
@@ -17,8 +18,7 @@ use baton_rollout::cluster::settings::definition::{BuildLocation, GroupDomains, 
 use baton_rollout::cluster::settings::edit::VariableScope;
 use baton_rollout::cluster::settings::keys::Secret;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
-use baton_rollout::external_balancer::ExternalBalancer;
-use baton_rollout::proxy_chain::{ChainBalancer, ProxyChain};
+use baton_traffic::balancer::external::ExternalBalancer;
 use serde::{Deserialize, Serialize};
 
 /// Request to define a group, or to add to its definition.

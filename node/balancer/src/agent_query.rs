@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use baton_base::id::ReleaseId;
-use baton_rollout::agent::balancer::AgentCheckState;
-use baton_rollout::agent::upstream_selection::{AgentCheckResponse, RELEASE_QUERY_SUFFIX};
-use baton_rollout::cluster::canary::Weight;
+use baton_traffic::balancer::reading::AgentCheckState;
+use baton_traffic::balancer::upstream_selection::{AgentCheckResponse, RELEASE_QUERY_SUFFIX};
+use baton_traffic::balancer::weight::Weight;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

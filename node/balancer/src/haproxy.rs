@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, BalancerStatus};
+use baton_base::slot::ServerName;
 use baton_rollout::agent::server_list::ServerList;
-use baton_rollout::agent::visit::BalancerSite;
-use baton_rollout::slot::ServerName;
+use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, BalancerStatus};
+use baton_traffic::visit::BalancerSite;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use baton_rollout::agent::balancer::BackendServer;
-use baton_rollout::slot::ServerName;
+use baton_base::slot::ServerName;
+use baton_traffic::balancer::reading::BackendServer;
 
 use super::{HaProxyClient, haproxy_stats};
 

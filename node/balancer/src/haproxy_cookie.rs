@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName, ReleaseId};
-use baton_rollout::agent::balancer::{BackendServer, BalancerStatus, Weighting};
-use baton_rollout::agent::cookie::{ServingInstance, unbound_instances};
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::slot::{ServerName, Slot};
+use baton_base::slot::{ServerName, Slot};
+use baton_traffic::balancer::cookie::{ServingInstance, unbound_instances};
+use baton_traffic::balancer::reading::{BackendServer, BalancerStatus, Weighting};
+use baton_traffic::balancer::weight::Weight;
 use futures::StreamExt as _;
 
 use crate::HaProxyClient;

@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use baton_rollout::agent::request_counts::{Details, RequestCount};
+use baton_guard::request_counts::{Details, RequestCount};
 
 use crate::backlog::Backlog;
 

@@ -8,11 +8,11 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
-use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, Weighting};
-use baton_rollout::agent::request_counts::{Details, RequestCount};
-use baton_rollout::cluster::canary::Weight;
+use baton_base::slot::ServerName;
+use baton_guard::request_counts::{Details, RequestCount};
 use baton_rollout::legacy_text::FAILS_CHECK;
-use baton_rollout::slot::ServerName;
+use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, Weighting};
+use baton_traffic::balancer::weight::Weight;
 
 use crate::haproxy_latency::LatencySample;
 

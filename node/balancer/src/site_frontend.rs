@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::visit::BalancerSite;
+use baton_traffic::visit::BalancerSite;
 
 use crate::haproxy_config::frontend;
 use crate::haproxy_config::managed_upstream::ManagedUpstream;

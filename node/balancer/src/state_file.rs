@@ -13,8 +13,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::{AgentCheckState, BackendServer};
-use baton_rollout::slot::ServerName;
+use baton_base::slot::ServerName;
+use baton_traffic::balancer::reading::{AgentCheckState, BackendServer};
 
 /// First line of the file: the version of its format.
 const VERSION: &str = "1";

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
-use baton_rollout::agent::upstream_selection::RELEASE_QUERY_SUFFIX;
-use baton_rollout::slot::{InstanceName, Slot};
+use baton_base::slot::{InstanceName, Slot};
+use baton_traffic::balancer::upstream_selection::RELEASE_QUERY_SUFFIX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;

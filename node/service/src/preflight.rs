@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 use baton_spec::database::DatabaseAddress;
 use baton_spec::service::ServiceSpec;
 use serde::{Deserialize, Serialize};

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::{GroupName, ReleaseId};
+use baton_base::slot::Slot;
 use baton_release::header::SourceKind;
 use baton_rollout::agent::service::RoomFailure;
-use baton_rollout::slot::Slot;
 
 use super::directory::{GroupDirectory, LinkMode, persist};
 use super::home::{HOMES_DIR, make_private_directory};

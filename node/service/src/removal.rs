@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use baton_base::id::GroupName;
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 use baton_spec::service::ProcessSpec;
 
 use super::directory::GroupDirectory;

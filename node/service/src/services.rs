@@ -11,6 +11,7 @@ use std::sync::Arc;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_base::id::{GroupName, NodeName, PermitId};
+use baton_base::slot::{InstanceName, Slot};
 use baton_protocol::node::settings::ProcessSettings;
 use baton_rollout::agent::jobs::JobAction;
 use baton_rollout::agent::removed_groups::ServiceRemains;
@@ -18,7 +19,6 @@ use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::task::TaskAction;
 use baton_rollout::agent::worker_limits::WorkerLimits;
 use baton_rollout::cluster::task::TaskOutcome;
-use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
 use super::directory::{DeployNotes, ViewDraft};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::GroupDirectory;
 use baton_host::config::GroupConfig;
-use baton_rollout::shared_storage::PersistPathStatus;
+use baton_operations::shared_storage::PersistPathStatus;
 
 /// Magic numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
 const NETWORK_FS_TYPES: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];

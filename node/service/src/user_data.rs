@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 
 use super::container::stray::GroupContainers;
 use super::container::{VolumeUser, rescue, volumes};

@@ -8,7 +8,7 @@ use baton_api::problem::{Problem, ProblemKind};
 use baton_api::text::list_paths;
 use baton_base::collect::CollectTree as _;
 use baton_files::paths::{is_database, is_transient};
-use baton_rollout::shared_storage::PathSharing;
+use baton_operations::shared_storage::PathSharing;
 use baton_service::home;
 
 use crate::facts::Facts;

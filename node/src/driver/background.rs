@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use baton_base::id::GroupName;
+use baton_base::slot::Slot;
 use baton_protocol::node::Input;
 use baton_rollout::agent::jobs::JobAction;
 use baton_rollout::agent::task::TaskAction;
 use baton_rollout::agent::worker_limits::WorkerLimits;
 use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
-use baton_rollout::slot::Slot;
 
 use super::{Driver, active_slot};
 use baton_host::clock;

@@ -46,6 +46,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, LogIndex};
 use baton_base::machine::Machine as _;
+use baton_base::slot::{InstanceName, Slot};
 use baton_base::time::Instant;
 use baton_mesh::membership::{ConnectionCommand, NodeAddress, Roster};
 use baton_mesh::swarm::TransferCommand;
@@ -54,7 +55,6 @@ use baton_protocol::node::{Input, Node, Output};
 use baton_rollout::agent::releases::{CheckScope, StoreCommand, StoreEvent};
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::cluster::permit::Permit;
-use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 

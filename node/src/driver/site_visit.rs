@@ -12,10 +12,10 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_protocol::node::Input;
-use baton_rollout::agent::visit::real_site::{
+use baton_traffic::visit::real_site::{
     FILES_MAX, SITE_VISIT_TIMEOUT, ServingRelease, SiteVisitRequest, SiteVisitResult,
 };
-use baton_rollout::agent::visit::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
+use baton_traffic::visit::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
 
 use super::Driver;
 use crate::site_visitor::front_page_client;

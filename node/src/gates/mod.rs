@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId, NodeName, Version};
 use baton_mesh::membership::NodeAddress;
-use baton_rollout::agent::address_choice::AddressPreference;
+use baton_operations::address_choice::AddressPreference;
 use baton_rollout::agent::gates::GateResult;
 use baton_rollout::agent::server_list::host_of;
 use baton_rollout::cluster::ClusterState;

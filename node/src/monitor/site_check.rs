@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use baton_balancer::domains::{SiteGrant, challenge};
 use baton_base::id::GroupName;
-use baton_rollout::agent::visit::{ResourceKind, VisitResponse};
 use baton_spec::intended::IntendedResponses;
+use baton_traffic::visit::{ResourceKind, VisitResponse};
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;

@@ -17,5 +17,6 @@ pub mod machine;
 pub mod mutant;
 pub mod path;
 pub mod rng;
+pub mod slot;
 pub mod text;
 pub mod time;

@@ -9,18 +9,12 @@
 pub mod agent;
 pub mod cluster;
 pub mod coordinator;
-pub mod domain;
-pub mod external_balancer;
+pub mod events;
 pub mod fix;
-pub mod follow;
 pub mod format_v1;
 #[cfg(test)]
 #[path = "../../golden/check.rs"]
 mod golden;
 pub mod legacy_text;
-pub mod monitor;
-pub mod proxy_chain;
+pub mod problem;
 mod serde_readable;
-pub mod shared_storage;
-pub mod slot;
-pub mod workflow;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use crate::node::Node;
 use baton_base::id::GroupName;
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::settings::definition::LocalDefinition;
-use baton_rollout::slot::Slot;
 
 impl Node {
     /// Returns for each slot of a group whether it must move to another port.

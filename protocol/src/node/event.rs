@@ -19,6 +19,7 @@ use baton_base::id::{
     RequestId, RolloutId, TaskName,
 };
 use baton_base::level::Level;
+use baton_base::slot::InstanceName;
 use baton_base::time::UnixTime;
 use baton_mesh::membership::{ConnectionCommand, ConnectionEvent, NodeAddress};
 use baton_mesh::signed_header::SignedHeader;
@@ -26,7 +27,6 @@ use baton_mesh::swarm::{TransferCommand, TransferEvent};
 use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
-use baton_rollout::agent::balancer::BalancerStatus;
 use baton_rollout::agent::config_warning::BalancerConfigWarning;
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::agent::gates::{GateMeasurement, GateResult};
@@ -36,8 +36,6 @@ use baton_rollout::agent::removed_groups::ServiceRemains;
 use baton_rollout::agent::report::WriteFault;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::visit::BalancerSite;
-use baton_rollout::agent::visit::real_site::{SiteVisitRequest, SiteVisitResult};
 use baton_rollout::agent::worker_limits::WorkerLimits;
 use baton_rollout::cluster::balancers::CertificateReport;
 use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
@@ -53,7 +51,9 @@ use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 use baton_rollout::cluster::suspension::ClosureReport;
 use baton_rollout::cluster::task::TaskOutcome;
 use baton_rollout::fix::Explanation;
-use baton_rollout::slot::InstanceName;
+use baton_traffic::balancer::reading::BalancerStatus;
+use baton_traffic::visit::BalancerSite;
+use baton_traffic::visit::real_site::{SiteVisitRequest, SiteVisitResult};
 
 /// Event that the driver reports to a node.
 #[derive(Clone, Debug)]
@@ -232,7 +232,7 @@ pub enum Operation {
         /// Domains that replace the current ones.
         domains: Option<GroupDomains>,
         /// External balancer that replaces the current one.
-        external_balancer: Option<baton_rollout::external_balancer::ExternalBalancer>,
+        external_balancer: Option<baton_traffic::balancer::external::ExternalBalancer>,
         /// Further paths in containers whose databases may be discarded; an empty set revokes all.
         disposable_paths: Option<std::collections::BTreeSet<String>>,
         person: String,

@@ -15,10 +15,10 @@ use baton_mesh::consensus::{Voter, VoterRole};
 use baton_mesh::gossip::{self, LogHead};
 use baton_mesh::membership;
 use baton_rollout::agent;
-use baton_rollout::agent::balancer::TrafficUpdate;
 use baton_rollout::agent::report::HealthReport;
-use baton_rollout::agent::visit::VisitMessage;
 use baton_rollout::coordinator::{self, Coordinator};
+use baton_traffic::balancer::reading::TrafficUpdate;
+use baton_traffic::visit::VisitMessage;
 
 /// Time without a message after which the leader counts as unknown. A leader polls every member
 /// each second or two.

@@ -26,7 +26,7 @@ use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::settings::definition::{BuildLocation, DefineGroup, GroupDefinition};
 use baton_rollout::fix::{Fix, ShellContext, explain};
-use baton_rollout::monitor::problem::Problem;
+use baton_rollout::problem::Problem;
 
 impl Node {
     /// Returns the error for a command that needs a higher level. A node that has just started

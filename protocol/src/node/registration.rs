@@ -8,6 +8,7 @@ use crate::node::event::{NodeDiagnostic, Output};
 use baton_base::id::GroupName;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_rollout::agent;
@@ -16,7 +17,6 @@ use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::event::CommandRejection;
 use baton_rollout::cluster::group::{Group, Ports};
 use baton_rollout::cluster::maintenance::WorkState;
-use baton_rollout::slot::Slot;
 
 /// Interval at which the node repeats facts about itself that the log does not have yet.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -27,7 +27,7 @@ use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use baton_rollout::cluster::settings::{
     BuildComparison, BuildVariables, DesiredSettings, SettingsCommand,
 };
-use baton_rollout::domain::Domain;
+use baton_traffic::site::domain::Domain;
 
 /// Delay between two servers in the order in which they share a key. Usually the first server does
 /// it, and the others have nothing left to do.

@@ -20,13 +20,13 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::Portion;
-use baton_rollout::agent::balancer::{
-    AgentCheckState, BackendServer, BalancerReading, BalancerStatus, InstanceTraffic,
-};
 use baton_rollout::agent::gates::{GateReading, GateResult};
 use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
 use baton_rollout::cluster::gate::GatedStage;
 use baton_rollout::cluster::signed_command::SignedCommand;
+use baton_traffic::balancer::reading::{
+    AgentCheckState, BackendServer, BalancerReading, BalancerStatus, InstanceTraffic,
+};
 
 const RELEASE: ReleaseId = ReleaseId([7; 32]);
 

@@ -22,6 +22,7 @@ fn dependencies_among(package: &str, crates: &[&str], options: &[&str]) -> Vec<S
 fn protocol_has_no_library_for_sockets() {
     let sockets = ["tokio", "mio", "socket2", "libp2p", "async-io", "async-std", "smol", "hyper"];
     assert_eq!(dependencies_among("baton-protocol", &sockets, &[]), [""; 0]);
+    assert_eq!(dependencies_among("baton-operations", &sockets, &[]), [""; 0]);
 }
 
 /// raft needs `rand` only for its election timeout, which `consensus/election.rs` replaces after

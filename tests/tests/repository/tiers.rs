@@ -6,7 +6,7 @@ use crate::files;
 const NEXTEST_CONFIG: &str = include_str!("../../../.config/nextest.toml");
 
 const TEST_DIRS: [&str; 5] = [
-    "protocol/rollout/src/coordinator/request_errors/tests/",
+    "protocol/guard/src/requests/tests/",
     "tests/tests/",
     "tests/broken/tests/",
     "node/tests/",

@@ -14,7 +14,7 @@ use baton_rollout::cluster::document::values::{
 };
 use baton_rollout::cluster::prefetch::KEEP_MAX;
 use baton_rollout::cluster::settings::definition::GroupKind;
-use baton_rollout::external_balancer::IpNetwork;
+use baton_traffic::balancer::external::IpNetwork;
 
 use super::builder::NO_BUILDER;
 use crate::options::domain::{DomainOptions, ListMerge};

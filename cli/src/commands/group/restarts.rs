@@ -1,4 +1,4 @@
-//! Carries out the restarts after a group change: see [`baton_rollout::workflow::document_change`].
+//! Carries out the restarts after a group change: see [`baton_operations::workflow::document_change`].
 //!
 //! A preview of the current document names the restarts that are left, so a repeated command
 //! continues where the last one stopped.
@@ -17,10 +17,12 @@ use baton_api::wait::{Unmet, observe_until, wait_until};
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
+use baton_operations::workflow::document_change::{
+    ADJUST_TIMEOUT, ChangeObservation, ChangeTurn, arrival_blocker,
+};
+use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
 use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::document::preview::ChangePreview;
-use baton_rollout::workflow::document_change::{ADJUST_TIMEOUT, ChangeObservation, ChangeTurn};
-use baton_rollout::workflow::{WorkflowProgress, WorkflowStep};
 
 use super::change::ChangeProposal;
 use super::consent::join_names;
@@ -143,8 +145,7 @@ pub async fn await_reloads(
     let check = || async {
         let work_left =
             remaining_work(globals, group).await.map_err(|it| Unmet::NotYet(it.message))?;
-        work_left
-            .arrival_blocker(unreachable)
+        arrival_blocker(&work_left, unreachable)
             .map_or(Ok(()), |it| Err(Unmet::NotYet(it.to_string())))
     };
     wait_until(ADJUST_TIMEOUT, check).await.map_err(|reason| unfinished_error(group, &reason))

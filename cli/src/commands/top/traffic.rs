@@ -1,7 +1,7 @@
 //! Request counts for each version of a group, with sparklines.
 
 use baton_api::view::{GroupView, VersionTraffic};
-use baton_rollout::agent::request_counts::RequestCount;
+use baton_guard::request_counts::RequestCount;
 
 use super::views::wrap;
 

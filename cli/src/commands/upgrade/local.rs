@@ -14,10 +14,10 @@ use baton_api::view::{MaintenanceState, MeshStatus};
 use baton_api::wait::{Unmet, require, wait_until};
 use baton_base::id::MaintenanceId;
 use baton_files::access;
-use baton_rollout::cluster::maintenance::WorkState;
-use baton_rollout::workflow::upgrade::{
+use baton_operations::workflow::upgrade::{
     InstalledBinary, PermitSource, UpgradeObservation, UpgradePermit, UpgradeStep,
 };
+use baton_rollout::cluster::maintenance::WorkState;
 use tempfile::NamedTempFile;
 
 use crate::maintenance::permit::{await_permit, finish, report_with_retry, take_permit};

@@ -17,7 +17,7 @@ use baton_api::shell::suggest;
 use baton_api::view::{LevelView, MeshStatus};
 use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
-use baton_rollout::workflow::turns::TurnPlan;
+use baton_operations::workflow::turns::TurnPlan;
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;

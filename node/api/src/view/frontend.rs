@@ -6,9 +6,9 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::balancers::Urgency;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::trusted_proxies::ProxyRestart;
+use baton_traffic::site::certificate::Urgency;
 use serde::{Deserialize, Serialize};
 
 /// Balancers of a group that need attention, and their certificates.

@@ -5,6 +5,7 @@
 //! the one that is not in service.
 
 use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::gates::{GateReading, GateResult};
@@ -14,7 +15,6 @@ use baton_rollout::cluster::blue_green::SwitchStep;
 use baton_rollout::cluster::group::{Group, GroupMember, MemberState, Ports};
 use baton_rollout::cluster::rollout::{HoldReason, Rollout, RolloutPhase};
 use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
-use baton_rollout::slot::Slot;
 use baton_spec::task::TaskTime;
 use serde::{Deserialize, Serialize};
 

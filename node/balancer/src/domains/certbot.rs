@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Stdio;
 
 use baton_base::text::shorten;
-use baton_rollout::domain::Domain;
+use baton_traffic::site::domain::Domain;
 use tokio::process::Command;
 
 use super::CertificateFiles;

@@ -7,8 +7,8 @@
 use std::path::Path;
 
 use baton_base::time::UnixTime;
-use baton_rollout::agent::certificate::Validity;
-use baton_rollout::domain::Domain;
+use baton_traffic::site::certificate::Validity;
+use baton_traffic::site::domain::Domain;
 use rustls::InconsistentKeys;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_mesh::diagnosis::is_private;
-use baton_rollout::agent::certificate::DomainTarget;
-use baton_rollout::domain::Domain;
+use baton_traffic::site::certificate::DomainTarget;
+use baton_traffic::site::domain::Domain;
 use futures::future::join_all;
 use tokio::time::timeout;
 

@@ -20,8 +20,8 @@ use std::path::PathBuf;
 
 use baton_base::id::{GroupName, NodeId};
 use baton_rollout::cluster::settings::definition::GroupDomains;
-use baton_rollout::domain::Domain;
-use baton_rollout::external_balancer::{ExternalBalancer, IpNetwork};
+use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
+use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};
 
 pub use baton_host::snippet_files::balancer_snippets_directory as own_lines;

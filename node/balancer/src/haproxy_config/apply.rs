@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_rollout::agent::balancer::AgentCheckState;
+use baton_traffic::balancer::reading::AgentCheckState;
 
 use super::handover::hand_over;
 use super::installation::HaProxyInstallation;

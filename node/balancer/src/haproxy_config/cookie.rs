@@ -2,9 +2,9 @@
 //! Canaries need those weights, and so does a second slot (a server's second port, on which a new
 //! release runs beside the old one).
 
+use baton_base::slot::Slot;
 use baton_host::nginx::ASSET_EXTENSIONS;
 use baton_rollout::cluster::policy::RolloutStrategy;
-use baton_rollout::slot::Slot;
 
 use super::settings::inherited_defaults;
 use super::syntax::{backend_range, keyword};

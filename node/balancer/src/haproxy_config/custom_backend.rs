@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 
 use super::additions::AGENT_INTERVAL;
 use super::server_lines::{BackendParser, BackendSection, GroupRelation, ServerLine};

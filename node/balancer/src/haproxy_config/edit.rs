@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use baton_base::id::GroupName;
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 
 use super::custom_backend::{self, UnsupportedLine};
 use super::files::{SurroundingFiles, normalize_line_endings};

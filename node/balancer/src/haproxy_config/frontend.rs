@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_rollout::agent::visit::BalancerSite;
+use baton_traffic::visit::BalancerSite;
 
 use super::syntax::{has_dynamic_target, is_used, keyword, sections, target_backend, words};
 use crate::site_frontend::{self, FrontendLookup, SiteFrontend, VisitTracking};

@@ -2,9 +2,9 @@
 //! up to date.
 
 use baton_base::collect::CollectTree as _;
+use baton_base::slot::{SideBySide, Slot};
 use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
 use baton_rollout::cluster::group::Ports;
-use baton_rollout::slot::{SideBySide, Slot};
 
 use super::installation::HaProxyInstallation;
 use super::managed_upstream::ManagedUpstream;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
+use baton_base::slot::Slot;
 use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
-use baton_rollout::slot::Slot;
 
 use super::edit::BackendEdit;
 use super::settings::inherited_defaults;

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use baton_rollout::agent::balancer::AgentCheckState;
+use baton_base::slot::Slot;
 use baton_rollout::legacy_text;
-use baton_rollout::slot::Slot;
+use baton_traffic::balancer::reading::AgentCheckState;
 
 use crate::haproxy_checks::{CheckedServer, HealthSnapshot};
 use baton_api::client::ApiClient;

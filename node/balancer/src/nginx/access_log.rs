@@ -9,8 +9,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use baton_files::access::FileAccess;
-use baton_rollout::agent::request_counts::{Details, RequestCount};
-use baton_rollout::agent::routes::{self, RequestOutcome};
+use baton_guard::request_counts::{Details, RequestCount};
+use baton_guard::routes::counts::{self, RequestOutcome};
 use rustix::fs::{Mode, OFlags};
 
 use super::site_template::OTHER_RELEASE_PREFIX;
@@ -176,7 +176,7 @@ pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, F
                 Err(_) if has_waited() => RequestOutcome::Hung,
                 Err(_) => continue,
             };
-            *finished.routes.entry((routes::normalize(request), outcome)).or_default() += 1;
+            *finished.routes.entry((counts::normalize(request), outcome)).or_default() += 1;
         }
     }
     counts

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::BalancerStatus;
 use baton_rollout::agent::server_list::ServerList;
+use baton_traffic::balancer::reading::BalancerStatus;
 use futures::future::join_all;
 
 use super::binary::NginxBinary;

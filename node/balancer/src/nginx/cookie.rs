@@ -12,8 +12,8 @@ use baton_api::fix::Fix;
 use baton_base::id::GroupName;
 use baton_host::nginx::ASSET_EXTENSIONS;
 use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
-use baton_rollout::agent::cookie::{ServingInstance, two_releases_serve};
-use baton_rollout::cluster::canary::Weight;
+use baton_traffic::balancer::cookie::{ServingInstance, two_releases_serve};
+use baton_traffic::balancer::weight::Weight;
 
 use super::blocks::Block;
 use super::files::{GroupPaths, UpstreamServers, variable_prefix};

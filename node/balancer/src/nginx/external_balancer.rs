@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use baton_base::id::GroupName;
-use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
+use baton_traffic::balancer::external::{ExternalBalancer, HEALTH_PATH};
 
 use super::files::generated_upstream_name;
 

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::external_balancer::ExternalBalancer;
-use baton_rollout::slot::{ServerName, Slot};
+use baton_base::slot::{ServerName, Slot};
+use baton_traffic::balancer::external::ExternalBalancer;
+use baton_traffic::balancer::weight::Weight;
 
 use super::cookie::Binding;
 use super::layout::GroupLayout;

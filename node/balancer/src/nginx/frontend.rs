@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::limits::PAGE_BYTES_MAX;
-use baton_rollout::agent::visit::BalancerSite;
+use baton_traffic::visit::BalancerSite;
 
 use super::binary::NginxBinary;
 use super::blocks::Block;

@@ -13,13 +13,13 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::{BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
+use baton_base::slot::ServerName;
+use baton_guard::request_counts::{Details, RequestCount};
+use baton_guard::routes::counts::{RouteCount, RouteTable};
 use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
-use baton_rollout::agent::request_counts::{Details, RequestCount};
-use baton_rollout::agent::routes::{RouteCount, RouteTable};
-use baton_rollout::agent::visit::BalancerSite;
 use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
-use baton_rollout::slot::ServerName;
+use baton_traffic::balancer::reading::{BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
+use baton_traffic::visit::BalancerSite;
 
 use super::access_log::AccessLogReader;
 use super::binary::{self, NginxBinary};

@@ -6,13 +6,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::cookie::ServingInstance;
+use baton_base::slot::ServerName;
 use baton_rollout::agent::server_list::ServerList;
-use baton_rollout::agent::upstream_selection::{
+use baton_traffic::balancer::cookie::ServingInstance;
+use baton_traffic::balancer::upstream_selection::{
     UpstreamState, fallback_servers, file_sources, weights,
 };
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::slot::ServerName;
+use baton_traffic::balancer::weight::Weight;
 use futures::StreamExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

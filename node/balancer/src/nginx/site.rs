@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::domain::Domain;
-use baton_rollout::slot::ServerName;
+use baton_base::slot::ServerName;
+use baton_traffic::balancer::weight::Weight;
+use baton_traffic::site::domain::Domain;
 
 use super::binary::NginxBinary;
 use super::cookie::Binding;

@@ -1,15 +1,15 @@
-//! Main loop of `baton follow`: collects the facts that `baton_rollout::follow` needs, and runs the
+//! Main loop of `baton follow`: collects the facts that `baton_operations::follow` needs, and runs the
 //! steps that it decides on. A target is a push or a GitHub release to deploy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_base::id::{GroupName, Sequence};
-use baton_rollout::cluster::command::RolloutDirection;
-use baton_rollout::follow::{
+use baton_operations::follow::{
     self, Attempt, AttemptOutcome, CHECK_INTERVAL_MIN, DeploymentStatus, FollowFacts, FollowStep,
     FollowTarget, KnownRelease, PastPhase, ReleaseChoice, RolloutSummary,
 };
+use baton_rollout::cluster::command::RolloutDirection;
 use tokio::sync::Notify;
 
 use super::FollowSettings;

@@ -1,7 +1,7 @@
 //! Deploys each push to a branch, or each GitHub release, without a CI system. The process that
 //! does this is the *follower*.
 //!
-//! - `follower` has its loop. The decisions are in `baton_rollout::follow`.
+//! - `follower` has its loop. The decisions are in `baton_operations::follow`.
 //! - `source` reads the branch or the releases, and `webhook` triggers an early check.
 //! - `report` sends the results to GitHub.
 //! - `unit` installs the follower as a systemd unit.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use baton_operations::follow::{CHECK_INTERVAL_MIN, FollowTarget};
 use baton_release::origin::Origin;
-use baton_rollout::follow::{CHECK_INTERVAL_MIN, FollowTarget};
 
 use baton_api::exit::CommandError;
 use baton_source::asset::AssetOptions;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
+use baton_base::slot::{SideBySide, Slot};
 use baton_rollout::cluster::document::activation::Activation;
-use baton_rollout::slot::{SideBySide, Slot};
 use serde::{Deserialize, Deserializer};
 
 use super::container::ContainerConfig;

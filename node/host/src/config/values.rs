@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use baton_files::engine::ContainerEngine;
 use baton_rollout::cluster::document::activation;
-use baton_rollout::monitor::event::EventKind;
+use baton_rollout::events::event::EventKind;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 

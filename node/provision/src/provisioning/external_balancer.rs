@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::GroupDomains;
-use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH, IpNetwork};
+use baton_traffic::balancer::external::{ExternalBalancer, HEALTH_PATH, IpNetwork};
 use serde::{Deserialize, Serialize};
 
 use super::ProvisioningPlan;

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::GroupDomains;
-use baton_rollout::domain::Domain;
-use baton_rollout::external_balancer::IpNetwork;
+use baton_traffic::balancer::external::IpNetwork;
+use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};
 
 use super::ProvisioningPlan;

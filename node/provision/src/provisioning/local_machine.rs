@@ -16,7 +16,7 @@ use baton_files::engine::ContainerEngine;
 use baton_files::paths::DATA_DIR;
 use baton_host::config::Config;
 use baton_host::{clock, processes, site, tcp_table};
-use baton_rollout::domain::Domain;
+use baton_traffic::site::domain::Domain;
 
 use super::apt;
 use super::change::{

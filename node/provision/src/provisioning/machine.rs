@@ -9,7 +9,7 @@ use baton_base::id::GroupName;
 use baton_base::time::UnixTime;
 use baton_files::engine::ContainerEngine;
 use baton_host::config::Config;
-use baton_rollout::domain::Domain;
+use baton_traffic::site::domain::Domain;
 use serde::de::DeserializeOwned;
 
 use super::change::FileOwnership;

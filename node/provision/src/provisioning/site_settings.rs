@@ -15,8 +15,8 @@ use baton_host::site;
 use baton_host::snippet_files::{
     self, BALANCER_UPLOAD_LIMIT, PresetSnippet, SITE_UPLOAD_LIMIT, local_path, read_snippet,
 };
+use baton_operations::proxy_chain::NginxHop;
 use baton_rollout::cluster::document::site::SiteSettings;
-use baton_rollout::proxy_chain::NginxHop;
 
 use super::change::{PlanStep, delete, indented, path_error, test_nginx};
 use super::local_machine::LocalMachine;

@@ -16,9 +16,9 @@ use baton_host::nginx::site_settings::HopSettings;
 use baton_host::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
 use baton_host::site;
 use baton_host::snippet_files::{self, PRESETS, local_path};
+use baton_operations::proxy_chain::NginxHop;
 use baton_rollout::cluster::settings::definition::GroupKind;
-use baton_rollout::domain::Domain;
-use baton_rollout::proxy_chain::NginxHop;
+use baton_traffic::site::domain::Domain;
 
 use super::kind;
 use super::machine::Machine;

@@ -4,7 +4,7 @@
 use std::io;
 
 use baton_host::nginx::site_rules::PREVIOUS_VIEW_LINK;
-use baton_rollout::agent::upstream_selection::FILES_LINGER_DURATION;
+use baton_traffic::balancer::upstream_selection::FILES_LINGER_DURATION;
 
 use super::dir_ops::DirOps as _;
 use super::{GroupDirectory, fs_step};

@@ -21,6 +21,7 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, ReleaseId, RevisionId};
+use baton_base::slot::InstanceName;
 use baton_base::time;
 use baton_files::runnable::load_service_file;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
@@ -28,9 +29,8 @@ use baton_rollout::agent::port_owner::PortCheck;
 use baton_rollout::agent::service::ProbeFailure;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::warm_up::WarmUp;
-use baton_rollout::cluster::canary::Weight;
-use baton_rollout::slot::InstanceName;
 use baton_spec::service::{ProcessSpec, ReadinessProbe};
+use baton_traffic::balancer::weight::Weight;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 

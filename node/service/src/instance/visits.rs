@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::{VisitRequest, VisitResult};
 use baton_spec::http_probe::HttpProbeOptions;
 use baton_spec::service::ReadinessProbe;
+use baton_traffic::visit::{VisitRequest, VisitResult};
 use hyper::Uri;
 
 use super::InstanceTask;

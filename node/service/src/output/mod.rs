@@ -5,7 +5,7 @@ mod files;
 mod journal;
 
 use baton_base::id::GroupName;
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 use regex::{Regex, RegexBuilder};
 
 use super::kind::{InitSystem, ServiceKind, StartMethod};

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use baton_api::systemctl::systemctl;
 use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
-use baton_rollout::external_balancer::IpNetwork;
+use baton_traffic::balancer::external::IpNetwork;
 
 use crate::systemd::{UNIT_DIR, unit_file};
 

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use baton_base::collect::CollectTree as _;
 use baton_rollout::cluster::port_access::PortAccess;
-use baton_rollout::external_balancer::IpNetwork;
+use baton_traffic::balancer::external::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::agent_check::AgentCheck;

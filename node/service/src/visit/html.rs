@@ -1,6 +1,6 @@
 //! Finds the assets that a browser fetches to display an HTML page.
 
-use baton_rollout::agent::visit::ResourceKind;
+use baton_traffic::visit::ResourceKind;
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use url::Url;
 

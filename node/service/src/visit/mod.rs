@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use baton_base::limits::PAGE_BYTES_MAX;
 use baton_base::text;
-use baton_rollout::agent::visit::{BalancerSite, ResourceKind, VisitResponse, VisitedResource};
 use baton_spec::http_probe::HttpProbeOptions;
+use baton_traffic::visit::{BalancerSite, ResourceKind, VisitResponse, VisitedResource};
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;

@@ -1,7 +1,7 @@
 //! The log of events that this node has detected. It is stored on disk, so that event streams and
 //! notifications resume after a restart.
 //!
-//! `watch` detects the events with `baton_rollout::monitor`.
+//! `watch` detects the events with `baton_rollout::events`.
 
 mod watch;
 
@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use baton_rollout::monitor::event::{EventKind, MonitorEvent};
-use baton_rollout::monitor::observer::Observer;
+use baton_rollout::events::event::{EventKind, MonitorEvent};
+use baton_rollout::events::observer::Observer;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch::Sender};
 

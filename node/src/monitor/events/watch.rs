@@ -7,8 +7,8 @@ use std::time::Duration;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::monitor::event::{EventKind, MonitorEvent};
-use baton_rollout::monitor::observer::{MemberOutage, MemberReachability, Observer};
+use baton_rollout::events::event::{EventKind, MonitorEvent};
+use baton_rollout::events::observer::{MemberOutage, MemberReachability, Observer};
 use serde::de::IgnoredAny;
 
 use crate::monitor::Monitor;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::id::GroupName;
+use baton_base::slot::{ServerName, Slot};
 use baton_protocol::node::Node;
-use baton_rollout::agent::balancer::{AgentCheckState, BalancerReading, BalancerStatus};
 use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_rollout::agent::server_list::ServerList;
-use baton_rollout::slot::{ServerName, Slot};
+use baton_traffic::balancer::reading::{AgentCheckState, BalancerReading, BalancerStatus};
 
 use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerWarning};
@@ -153,7 +153,7 @@ fn find_faults(
 
 #[cfg(test)]
 mod tests {
-    use baton_rollout::agent::balancer::BackendServer;
+    use baton_traffic::balancer::reading::BackendServer;
 
     use super::*;
 

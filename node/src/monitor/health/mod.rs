@@ -12,14 +12,14 @@ use std::sync::{Arc, Weak};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
+use baton_base::slot::ServerName;
 use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
-use baton_rollout::agent::balancer::BalancerReading;
 use baton_rollout::agent::report::WriteFault;
 use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
 use baton_rollout::cluster::group::{Group, MemberState};
-use baton_rollout::slot::ServerName;
+use baton_traffic::balancer::reading::BalancerReading;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 

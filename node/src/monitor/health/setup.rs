@@ -13,12 +13,12 @@ use baton_base::id::GroupName;
 use baton_host::config::{Config, GroupConfig};
 use baton_host::nginx::site_settings::HopSettings;
 use baton_host::{follower_state, site, snippet_files};
+use baton_operations::proxy_chain::{ChainRole, NginxHop, ProxyChain};
 use baton_protocol::node::Node;
 use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
-use baton_rollout::proxy_chain::{ChainRole, NginxHop};
 use baton_service::settings_support::is_activation_outdated;
 
 /// What the cluster state expects of this server.
@@ -70,7 +70,7 @@ impl ExpectedSetup {
                 snippets: node.snippets(name),
                 snippet_targets: group.snippet_targets(local_id),
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
-                hops: definition.map(|it| it.proxy_chain().hops(role)).unwrap_or_default(),
+                hops: definition.map(|it| ProxyChain::from(it).hops(role)).unwrap_or_default(),
             };
             (name.clone(), expected)
         });

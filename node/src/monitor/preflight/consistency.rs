@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use baton_base::id::NodeId;
 use baton_host::snippet_files;
+use baton_operations::shared_storage::without_evidence;
 use baton_protocol::node::{Node, Operation};
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::settings::consistency::{
     Consistency, ConsistencyReport, Inconsistency,
 };
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
-use baton_rollout::shared_storage::without_evidence;
 use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

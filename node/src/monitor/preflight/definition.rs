@@ -14,12 +14,12 @@ use baton_host::config::Config;
 use baton_host::nginx::site_settings::HopSettings;
 use baton_host::provisioning_records::UnfinishedProvisioning;
 use baton_host::{site, tcp_table};
+use baton_operations::proxy_chain::{ChainRole, NginxHop, ProxyChain};
 use baton_protocol::node::Node;
 use baton_rollout::cluster::document::ports::slot_ports;
 use baton_rollout::cluster::document::preview::ServerPreflight;
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupKind, LocalDefinition};
-use baton_rollout::proxy_chain::{ChainRole, NginxHop};
 use baton_service::settings_support::is_activation_outdated;
 use baton_spec::service::ReadinessProbe;
 use futures::{StreamExt as _, stream};
@@ -141,7 +141,7 @@ impl DefinitionPreflightQuery {
             tcp_table::listening().ok()?.into_iter().map(|socket| socket.local.port());
         let (kind, grant) =
             (definition.layout.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
-        let hops = definition.proxy_chain().hops(ChainRole { serves, balances });
+        let hops = ProxyChain::from(definition).hops(ChainRole { serves, balances });
         let has_proxy_site = hops.iter().any(|hop| !matches!(hop, NginxHop::Files { .. }));
         // All must hold: the kind of service, a site's port, the external balancer, the CDN, the
         // domains, nginx's settings files, the activation, and no interrupted provisioning.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId};
+use baton_operations::shared_storage::{self, MarkerTrial, PathSharing, PersistPathStatus};
 use baton_rollout::cluster::settings::consistency::Consistency;
-use baton_rollout::shared_storage::{self, MarkerTrial, PathSharing, PersistPathStatus};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

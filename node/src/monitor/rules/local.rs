@@ -10,7 +10,7 @@ use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
-use baton_rollout::monitor::machine::FULL_BELOW_BYTES;
+use baton_operations::monitor::machine::FULL_BELOW_BYTES;
 
 /// Files that only the daemon's user may read.
 const PRIVATE_FILES: [&str; 6] =

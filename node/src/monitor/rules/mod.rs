@@ -24,7 +24,7 @@ mod situations;
 use std::net::IpAddr;
 
 use baton_mesh::diagnosis::is_private;
-use baton_rollout::monitor::problem_tracker::ProblemTracker;
+use baton_operations::monitor::problem_tracker::ProblemTracker;
 
 use baton_api::fix::{Fix, ShellContext};
 use baton_api::health::{MeshHealth, NodeHealth};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use baton_base::id::GroupName;
-use baton_rollout::monitor::machine::wrong_clocks;
+use baton_operations::monitor::machine::wrong_clocks;
 
 use super::Observations;
 use baton_api::fix::Fix;

@@ -1,6 +1,6 @@
 //! Rules for the results of visits: baton's own test requests to each group's live site.
 
-use baton_rollout::monitor::problem_tracker::UsualStatus;
+use baton_traffic::visit::usual_status::UsualStatus;
 
 use super::Observations;
 use baton_api::fix::Fix;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_rollout::monitor::followers::{FollowerObservation, FollowerPresence};
+use baton_operations::monitor::followers::{FollowerObservation, FollowerPresence};
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use baton_rollout::monitor::event::MonitorEvent;
-use baton_rollout::monitor::problem_tracker::ProblemTracker;
+use baton_operations::monitor::problem_tracker::ProblemTracker;
+use baton_rollout::events::event::MonitorEvent;
 use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use baton_base::id::GroupName;
-use baton_rollout::monitor::problem_tracker::UsualStatus;
-use baton_rollout::monitor::visits::{SiteVisitOutcome, VisitStreak};
+use baton_operations::monitor::visits::{SiteVisitOutcome, VisitStreak};
+use baton_traffic::visit::usual_status::UsualStatus;
 use futures::future::join_all;
 
 use super::Survey;

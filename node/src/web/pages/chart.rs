@@ -1,7 +1,7 @@
 //! SVG chart of a version's requests during a rollout. Its styles are in `page.css`, because the
 //! page allows no inline styles.
 
-use baton_rollout::agent::request_counts::RequestCount;
+use baton_guard::request_counts::RequestCount;
 use maud::{Markup, html};
 
 use baton_api::view::{VersionTraffic, format_duration};

@@ -1,6 +1,6 @@
 //! Renders the request statistics with which an admin compares the versions of a group.
 
-use baton_rollout::agent::request_counts::RequestCount;
+use baton_guard::request_counts::RequestCount;
 use maud::{Markup, html};
 
 use super::chart::{TimeAxis, chart, legend};

@@ -11,7 +11,6 @@ use crate::agent::gates::GatedStages;
 use crate::agent::maintenance::HeldMaintenance;
 use crate::agent::retention::ReleaseHistory;
 use crate::agent::task::HeldTask;
-use crate::agent::visit::VisitRule;
 use crate::agent::worker_limits::{WorkerLimits, WorkerLimitsByGroup};
 use crate::cluster::ClusterState;
 use crate::cluster::group::{Group, GroupMember, MemberState};
@@ -25,6 +24,7 @@ use baton_base::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::signed_header::SignedHeader;
+use baton_traffic::visit::VisitRule;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredState {

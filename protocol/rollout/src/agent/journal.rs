@@ -6,10 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::canary::Weight;
-use crate::slot::Slot;
 use baton_base::codec::Field;
 use baton_base::id::{Incarnation, PermitId, ReleaseId};
+use baton_base::slot::Slot;
+use baton_traffic::balancer::weight::Weight;
 
 /// Progress of a service, written before the step that it describes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,20 +15,14 @@
 //!   health report.
 //! - Other work: [`maintenance`] and [`task`], which share the handshake in `handshake`; [`jobs`],
 //!   [`removed_groups`] and [`worker_limits`].
-//! - Load balancers: their state ([`balancer`]), request counts ([`request_counts`], [`routes`]),
-//!   server list ([`server_list`], [`address_choice`]), configuration warnings ([`config_warning`])
-//!   and TLS certificates ([`certificate`]).
-//! - Checks of a release: [`gates`], and [`visit`], which requests pages from a new instance.
+//! - Load balancers: their server list ([`server_list`]) and configuration warnings ([`config_warning`]).
+//! - [`gates`] check a release, and [`reloads`] decides when the daemon restarts for a group's new layout.
 //! - Driven directly by the runtime of each instance: [`shutdown`] (drain when the machine shuts
 //!   down), [`warm_up`] (when probes on a shared socket count) and [`port_owner`] (whether another
 //!   process answers the probes).
 
-pub mod address_choice;
-pub mod balancer;
-pub mod certificate;
 pub mod config_warning;
 pub mod controller;
-pub mod cookie;
 pub mod desired_state;
 pub mod gates;
 mod handshake;
@@ -38,19 +32,16 @@ pub mod log_wait;
 pub mod maintenance;
 pub mod port_owner;
 pub mod releases;
+pub mod reloads;
 pub mod removed_groups;
 pub mod report;
-pub mod request_counts;
 pub mod retention;
-pub mod routes;
 pub mod server_list;
 pub mod service;
 pub mod shutdown;
 pub mod task;
 #[cfg(test)]
 mod tests;
-pub mod upstream_selection;
-pub mod visit;
 pub mod warm_up;
 pub mod worker_limits;
 
@@ -63,7 +54,6 @@ use crate::cluster::job::RunId;
 use crate::cluster::permit::PermitPhase;
 use crate::cluster::suspension::ClosureReport;
 use crate::cluster::task::TaskOutcome;
-use crate::slot::InstanceName;
 use baton_base::assertion;
 use baton_base::codec;
 use baton_base::collect::CollectTree as _;
@@ -74,12 +64,15 @@ use baton_base::id::{
 use baton_base::level::Level;
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
+use baton_base::slot::InstanceName;
 use baton_base::time::{Instant, earliest};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{ObjectId, WantedObject};
 use baton_release::header::ReadHeader as _;
 
-use balancer::{BalancerReading, BalancerStatus, TrafficUpdate};
+use baton_traffic::balancer::reading::{BalancerReading, BalancerStatus, TrafficUpdate};
+use baton_traffic::visit::real_site::{SiteVisitRequest, SiteVisitResult, SiteVisits};
+use baton_traffic::visit::{BalancerSite, VisitMessage};
 use controller::withdrawal::ServiceUsage;
 use controller::{ControllerContext, ControllerOutput, ServiceAction, ServiceController};
 use desired_state::DesiredState;
@@ -94,8 +87,6 @@ use removed_groups::{RemovedGroups, ServiceRemains};
 use report::HealthReport;
 use service::{InstanceProcess, ServiceEvent};
 use task::{TaskAction, TaskHolder};
-use visit::real_site::{SiteVisitRequest, SiteVisitResult, SiteVisits};
-use visit::{BalancerSite, VisitMessage};
 use worker_limits::{WorkerLimitTracker, WorkerLimits};
 
 /// Time without progress after which a release's missing chunks are requested again. The swarm
@@ -331,7 +322,7 @@ impl Agent {
     }
 
     /// Returns whether no user depends on a slot of a group.
-    pub fn is_vacant(&self, now: Instant, group: &GroupName, slot: crate::slot::Slot) -> bool {
+    pub fn is_vacant(&self, now: Instant, group: &GroupName, slot: baton_base::slot::Slot) -> bool {
         self.controllers.get(group).is_none_or(|controller| controller.is_vacant(now, slot))
     }
 

@@ -8,19 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::config_warning::BalancerConfigWarning;
 use crate::agent::gates::GateReadings;
-use crate::agent::visit::real_site::SiteVisitResult;
-use crate::agent::visit::{BalancerSite, VisitReport};
 use crate::agent::worker_limits::WorkerLimitsByGroup;
 use crate::cluster::suspension::ClosureReport;
 use crate::legacy_text;
-use crate::slot::Slot;
 use baton_base::codec::{self, Field};
 use baton_base::id::{
     GroupName, Incarnation, NodeId, PermitId, ReleaseId, RevisionId, RolloutId, Round, VoterId,
 };
+use baton_base::slot::Slot;
+use baton_traffic::balancer::reading::{BalancerReading, BalancerStatus};
+use baton_traffic::visit::real_site::SiteVisitResult;
+use baton_traffic::visit::{BalancerSite, VisitReport};
 
 /// Response to the leader's request. A node also sends it unprompted when something changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -434,8 +434,8 @@ impl ServiceCondition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::balancer::BackendServer;
     use baton_base::level::Level;
+    use baton_traffic::balancer::reading::BackendServer;
 
     #[test]
     fn oversized_report_loses_routes_first_and_then_its_largest_reading() {

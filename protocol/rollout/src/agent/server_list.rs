@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::balancer::BalancerStatus;
 use crate::cluster::ClusterState;
 use crate::cluster::document::ports::slot_ports;
 use crate::cluster::group::{Group, MemberState, Ports};
-use crate::slot::{SideBySide, Slot};
 use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::slot::{SideBySide, Slot};
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
+use baton_traffic::balancer::reading::BalancerStatus;
 
 /// How long the desired list must stay unchanged, so that servers that join together cost one
 /// reload.

@@ -7,10 +7,10 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::report::MemoryShortage;
-use crate::agent::visit::VisitResult;
 use baton_base::backoff::Backoff;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_base::time::Instant;
+use baton_traffic::visit::VisitResult;
 
 /// Delays before restarting a service that exited unexpectedly.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));

@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
-use crate::domain::Domain;
-use crate::external_balancer::ExternalBalancer;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId, NodeName};
 use baton_base::limits::WATCHERS_MAX;
 use baton_base::time::UnixTime;
+use baton_traffic::balancer::external::ExternalBalancer;
+use baton_traffic::site::certificate::Urgency;
+use baton_traffic::site::domain::Domain;
 
 /// Maximum length of the message about one certificate problem.
 pub const CERTIFICATE_PROBLEM_BYTES_MAX: usize = 800;
@@ -62,21 +64,6 @@ pub struct CertificateState {
     /// A problem that needs an admin, and how to fix it.
     #[serde(rename = "trouble")]
     pub problem: Option<(Urgency, String)>,
-}
-
-/// Urgency of trouble with a certificate. Each step above the first is an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum Urgency {
-    /// The first certificate waits for a step of a person, such as a record in DNS.
-    Awaited,
-    /// The first certificate was asked for in vain, or the present one should have been renewed.
-    Overdue,
-    /// The certificate has little time left.
-    Ending,
-    /// Browsers refuse the site.
-    Expired,
 }
 
 /// Command about the balancers of groups.
@@ -248,6 +235,24 @@ impl ClusterState {
     }
 }
 
+impl Group {
+    /// Whether each user is to stay on one server.
+    pub fn has_affinity(&self) -> bool {
+        self.settings.definition.as_ref().is_some_and(|definition| definition.site.affinity)
+    }
+
+    /// Whether two releases serve, or can do so before the log changes again.
+    pub fn may_serve_two_releases(&self, cluster: &ClusterState) -> bool {
+        let releases = self.members.values().filter_map(|member| member.running).collect_set();
+        // An aborted rollout can leave a permit open, whose holder has not proved its release.
+        let has_permits = self
+            .rollouts
+            .last()
+            .is_some_and(|it| cluster.awaited_permits(self, it.id).next().is_some());
+        self.active_rollout().is_some() || releases.len() > 1 || has_permits
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -255,8 +260,8 @@ mod tests {
     use crate::cluster::settings::SettingsCommand;
     use crate::cluster::settings::definition::{DefineGroup, GroupDefinition, GroupDomains};
     use crate::cluster::tests::{TestCluster, node};
-    use crate::monitor::event::EventKind;
-    use crate::monitor::observer::Observer;
+    use crate::events::event::EventKind;
+    use crate::events::observer::Observer;
     use baton_base::id::Incarnation;
 
     fn shop() -> Domain {
@@ -411,7 +416,9 @@ mod tests {
         values.push(("balancers", baton_base::codec::encode(&group(&mesh).balancers)));
         values.push((
             "unread",
-            baton_base::codec::encode(&crate::agent::balancer::InstanceTraffic::Unread(())),
+            baton_base::codec::encode(&baton_traffic::balancer::reading::InstanceTraffic::Unread(
+                (),
+            )),
         ));
         crate::golden::assert_matches(
             "balancers.txt",

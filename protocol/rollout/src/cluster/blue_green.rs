@@ -16,8 +16,8 @@ use crate::cluster::group::Group;
 use crate::cluster::permit::Permit;
 use crate::cluster::policy::RolloutStrategy;
 use crate::cluster::rollout::Rollout;
-use crate::slot::Slot;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::slot::Slot;
 use baton_base::time::UnixTime;
 
 /// Step of a blue-green rollout. A rollback repeats the last two, with the colors exchanged.

@@ -32,13 +32,13 @@ use crate::cluster::rollout::HoldReason;
 use crate::cluster::settings::SettingsCommand;
 use crate::cluster::task::TaskOutcome;
 use crate::fix::{Explanation, Fix};
-use crate::slot::Slot;
 use baton_base::codec::{self, Field, Variant};
 use baton_base::id::{
     BootId, Generation, GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, MeshId, MeshName,
     NodeId, NodeName, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, TaskName, ZoneName,
 };
 use baton_base::level::Level;
+use baton_base::slot::Slot;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::certificate::{NodeCertificate, ServerRights, SignedGrant};

@@ -8,9 +8,7 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::permit::Permit;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{GroupName, NodeId};
-
-/// Maximum number of times that a server returns for a comparison in one rollout.
-pub const CONTROLS_MAX: u8 = 2;
+use baton_guard::requests::hold::CONTROLS_MAX;
 
 impl Rollout {
     /// Whether a permit leads to the previous release, although the rollout goes forward.

@@ -11,8 +11,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::request_counts::RequestCount;
-use crate::agent::visit::BalancerSite;
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::cluster::health::AlarmKind;
@@ -21,7 +19,9 @@ use crate::cluster::task::{RolloutTask, TaskOutcome};
 use baton_base::codec::Field;
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
+use baton_guard::request_counts::RequestCount;
 use baton_spec::intended::IntendedResponses;
+use baton_traffic::visit::BalancerSite;
 
 /// Observations that the leader sends with a decision. They are stored with the rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

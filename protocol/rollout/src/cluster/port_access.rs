@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use baton_base::id::GroupName;
 
 use crate::cluster::ClusterState;
-use crate::external_balancer::IpNetwork;
+use baton_traffic::balancer::external::IpNetwork;
 
 /// Beginning of an entry of `intended` that names a further client.
 const FACT_PREFIX: &str = "open-port:";

@@ -8,7 +8,7 @@ use crate::cluster::group::Group;
 use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::fix::Fix;
-use crate::monitor::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemKind};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};

@@ -4,14 +4,14 @@
 //! has. That a deployment came first is not enough: a database can fail at any time.
 
 use super::alarms::AlarmCheck;
-use super::request_errors::history::{HISTORY_SECONDS, REPLACED_SETTINGS, second};
-use super::request_errors::sequential_test::is_material_difference;
-use super::routes::history::RoutePast;
-use crate::agent::request_counts::RequestCount;
 use crate::cluster::health::{AlarmCause, AlarmKind, BLAME_WINDOW_SECS};
 use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
+use baton_guard::request_counts::RequestCount;
+use baton_guard::requests::history::{HISTORY_SECONDS, REPLACED_SETTINGS, second};
+use baton_guard::requests::sequential_test::is_material_difference;
+use baton_guard::routes::history::RoutePast;
 
 /// Successes on a route after which its later failures are not the release's.
 const PROVING_SUCCESSES_MIN: u32 = 5;

@@ -8,13 +8,6 @@ use std::collections::BTreeMap;
 
 use super::alarm_cause::AlarmEvidence;
 use super::health_reports::HealthReports;
-use super::request_errors::comparison::to_periods;
-use super::request_errors::history::{REPLACED_SETTINGS, RequestHistory, second};
-use super::request_errors::sequential_test::{Assessment, Certainty, ComparisonBaseline, assess};
-use super::request_errors::symptom::Symptom;
-use super::routes::history::MissingRoute;
-use super::routes::judgment::{BrokenRoute, RouteComparison};
-use crate::agent::request_counts::RequestCount;
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::cluster::health::{
@@ -26,6 +19,13 @@ use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::{Instant, UnixTime};
+use baton_guard::request_counts::RequestCount;
+use baton_guard::requests::comparison::to_periods;
+use baton_guard::requests::history::{REPLACED_SETTINGS, RequestHistory, second};
+use baton_guard::requests::sequential_test::{Assessment, Certainty, ComparisonBaseline, assess};
+use baton_guard::requests::symptom::Symptom;
+use baton_guard::routes::history::MissingRoute;
+use baton_guard::routes::judgment::{BrokenRoute, RouteComparison};
 
 /// Share of hanging requests that raises an alarm regardless of the earlier share. It is high
 /// because clients abandon many requests to a service with long polling.

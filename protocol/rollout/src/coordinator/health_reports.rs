@@ -8,22 +8,22 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::agent::balancer::BalancerStatus;
 use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport, WriteFault};
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::cluster::roster::Member;
 use crate::coordinator::outage::Outage;
 use crate::coordinator::real_site::SiteCheck;
-use crate::coordinator::request_errors::history::RequestHistory;
 use crate::coordinator::visits::VisitChecks;
-use crate::monitor::observer::MemberOutage;
+use crate::events::observer::MemberOutage;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
 use baton_base::limits::{HEALTH_REPORT_AGE_MAX, REASON_BYTES_MAX};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::Instant;
+use baton_guard::requests::history::RequestHistory;
+use baton_traffic::balancer::reading::BalancerStatus;
 
 /// Number of rounds whose start time is remembered. It exceeds the number of rounds during which a
 /// report stays fresh.

@@ -28,9 +28,7 @@ pub mod outage;
 mod presence;
 mod reach;
 mod real_site;
-pub mod request_errors;
 mod rollback_check;
-pub mod routes;
 mod services;
 pub mod singleton;
 pub mod traffic;
@@ -44,9 +42,7 @@ mod weights;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
-use crate::agent::visit::VisitMessage;
 use crate::cluster::ClusterState;
 use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::Group;
@@ -56,6 +52,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, PermitId, ReleaseId, Round, Term, VoterId};
 use baton_base::time::{Instant, UnixTime, earliest};
 use baton_mesh::consensus::ReplicationProgress;
+use baton_traffic::balancer::reading::TrafficUpdate;
+use baton_traffic::visit::VisitMessage;
 
 use connectivity::LinkMap;
 use health_reports::HealthReports;

@@ -8,7 +8,6 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::health_reports::HealthReports;
-use crate::agent::balancer::InstanceTraffic;
 use crate::agent::report::ServiceCondition;
 use crate::cluster::ClusterState;
 use crate::cluster::absence::{ABSENT_AFTER_MIN, PresenceChange};
@@ -18,6 +17,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::InstanceTraffic;
 
 /// How long a server that has left stays in the member list, so that it receives the log entry
 /// about its departure.

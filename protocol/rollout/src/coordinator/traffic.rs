@@ -8,18 +8,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::balancer::{
-    AgentCheckState, BackendServer, BalancerStatus, InstanceTraffic, ServerCounters, TrafficUpdate,
-};
 use crate::agent::report::ServiceCondition;
 use crate::cluster::ClusterState;
 use crate::cluster::group::Ports;
 use crate::coordinator::health_reports::HealthReports;
 use crate::fix::{Explanation, Fix, explain};
-use crate::slot::{ServerName, Slot};
 use baton_base::id::{GroupName, NodeId, NodeName, Round};
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::{ServerName, Slot};
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::{
+    AgentCheckState, BackendServer, BalancerStatus, InstanceTraffic, ServerCounters, TrafficUpdate,
+};
 
 impl HealthReports {
     /// Returns the traffic to `node` according to fresh reports; `None` if no node watches the
@@ -324,11 +324,11 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
-    use crate::agent::balancer::BalancerReading;
     use crate::agent::report::{HealthReport, ServiceReport};
     use crate::cluster::command::ClusterCommand;
     use crate::cluster::tests::{TestCluster, node};
     use baton_base::id::{Incarnation, Term};
+    use baton_traffic::balancer::reading::BalancerReading;
 
     /// Three nodes of a group; the third reads the balancer.
     struct Fixture {

@@ -8,7 +8,6 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::health_reports::HealthReports;
-use crate::agent::balancer::{BalancerStatus, InstanceTraffic, TrafficUpdate};
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::fix::{Explanation, Fix, explain};
@@ -16,6 +15,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::{BalancerStatus, InstanceTraffic, TrafficUpdate};
 
 /// How long a balancer must be unreadable before a rollback ignores it. A restart of its node takes
 /// less.

@@ -5,18 +5,19 @@ use serde::{Deserialize, Serialize};
 
 use super::health_reports::HealthReports;
 use super::outage::{Outage, is_restarting, passes_probe};
-use super::request_errors::history::{CounterId, RequestHistory, second};
 use super::traffic::server_name;
-use crate::agent::balancer::{BackendServer, BalancerStatus, InstanceTraffic};
 use crate::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
 use crate::agent::report::{ServiceCondition, ServiceReport};
 use crate::cluster::ClusterState;
 use crate::cluster::group::{Group, MemberState, Ports};
 use crate::cluster::rollout::Rollout;
 use crate::cluster::rollout::RolloutPhase;
-use baton_base::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::{SideBySide, Slot};
 use baton_base::time::Instant;
+use baton_guard::requests::history::{CounterId, RequestHistory, RequestObservation, second};
+use baton_traffic::balancer::reading::{BackendServer, BalancerStatus, InstanceTraffic};
 
 /// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,14 +238,28 @@ impl HealthReports {
                     .and_then(|((it, _), rollout)| with_settings_as_release(it, rollout));
                 let service = service
                     .map(|(reported, ports)| (updated_report.as_ref().unwrap_or(reported), ports));
-                history.record_sample(second(now), id, server, service, |counted_release| {
+                let Some(count) = server.requests else { continue };
+                let release = service.and_then(|(service, ports)| {
+                    responding_release(service, ports, id.slot, server)
+                });
+                let intended = release.map(|counted_release| {
                     let matching_rollout = group
                         .unsettled_rollout()
                         .filter(|rollout| rollout.error_guard_id() == counted_release);
-                    Some(cluster.intended_responses(
+                    cluster.intended_responses(
                         matching_rollout.map_or(counted_release, |rollout| rollout.release),
-                    ))
+                    )
                 });
+                let observation = RequestObservation {
+                    release,
+                    gets_requests: server.gets_requests,
+                    count,
+                    routes: server.routes.as_deref(),
+                    stalled_requests: server.stalled_requests,
+                    reaches_page: service.is_some_and(|(service, _)| !service.visit.lacks_page),
+                    intended,
+                };
+                history.observe(second(now), id, observation);
             }
             self.requests.insert(name.clone(), history);
         }
@@ -286,4 +301,25 @@ pub fn with_settings_as_release(
     let is_updated = rollout.is_settings_only()
         && rollout.settings.as_ref()?.revision == service.settings.revision;
     is_updated.then(|| ServiceReport { release: Some(rollout.error_guard_id()), ..service.clone() })
+}
+
+/// Returns the release that responds at a server entry of the balancer; `None` while an instance
+/// there is draining or stopping.
+pub fn responding_release(
+    service: &ServiceReport,
+    ports: Ports,
+    slot: Slot,
+    server: &BackendServer,
+) -> Option<ReleaseId> {
+    let is_in_transition =
+        |condition: &ServiceCondition| matches!(condition, ServiceCondition::Moving { .. });
+    if ports.has_second_port() && slot != service.slot {
+        return service.spare.as_ref().filter(|_| server.gets_requests).map(|spare| spare.release);
+    }
+    let shares_socket = ports.side_by_side == Some(SideBySide::Socket);
+    let is_spare_stopping =
+        shares_socket && service.spare.as_ref().is_some_and(|it| is_in_transition(&it.condition));
+    service.release.filter(|_| {
+        !is_spare_stopping && (server.gets_requests || !is_in_transition(&service.condition))
+    })
 }

@@ -12,9 +12,7 @@ use std::collections::BTreeMap;
 use super::health_reports::HealthReports;
 use super::traffic::server_name;
 use super::{Coordinator, Output};
-use crate::agent::balancer::{AgentCheckState, BackendServer};
 use crate::agent::report::{ServiceCondition, ServiceReport};
-use crate::agent::visit::{BalancerSite, VisitMessage};
 use crate::cluster::ClusterState;
 use crate::cluster::group::{Group, MemberState};
 use baton_base::id::{GroupName, NodeId, NodeName, Round};
@@ -24,6 +22,8 @@ use baton_mesh::diagnosis::{
     ConnectionCause, ConnectionDiagnosis, ConnectionEvidence, ConnectionFailure, TargetState,
     diagnose,
 };
+use baton_traffic::balancer::reading::{AgentCheckState, BackendServer};
+use baton_traffic::visit::{BalancerSite, VisitMessage};
 
 /// Maximum number of other servers that repeat a failed visit.
 const REFERENCE_SERVERS_MAX: usize = 3;

@@ -1,16 +1,18 @@
 //! Checks the weights in a group's load balancers: whether they can send a canary its share of the
 //! traffic, and whether they do.
 
-use crate::agent::balancer::{AgentCheckState, BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
 use crate::cluster::ClusterState;
-use crate::cluster::canary::Weight;
 use crate::cluster::group::Group;
 use crate::coordinator::health_reports::HealthReports;
 use crate::coordinator::traffic::server_name;
 use crate::fix::{Explanation, Fix, explain};
-use crate::slot::{ServerName, Slot};
 use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::slot::{ServerName, Slot};
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::{
+    AgentCheckState, BackendServer, NGINX_ALGORITHM_PREFIX, Weighting,
+};
+use baton_traffic::balancer::weight::Weight;
 
 impl HealthReports {
     /// Returns why a new release cannot get the traffic shares that the group's policy names, with

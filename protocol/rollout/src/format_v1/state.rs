@@ -18,12 +18,12 @@ use crate::cluster::policy::{OnFailure, Policy};
 use crate::cluster::release::RegisteredRelease;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::roster::Member;
-use crate::slot::Slot;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{
     Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, NodeName,
     PermitId, ReleaseId, RolloutId, Sequence, ServiceName, VoterId, ZoneName,
 };
+use baton_base::slot::Slot;
 use baton_base::time::UnixTime;
 use baton_mesh::consensus::VoterSet;
 use baton_mesh::membership::NodeAddress;

@@ -320,12 +320,7 @@ impl Mesh {
         self.feed(at, Input::Store(event));
     }
 
-    fn serve(
-        &mut self,
-        at: usize,
-        group: baton_rollout::slot::InstanceName,
-        action: &ServiceAction,
-    ) {
+    fn serve(&mut self, at: usize, group: baton_base::slot::InstanceName, action: &ServiceAction) {
         if self.hosts[at].services.insert(group.name.clone()) {
             let found = ServiceEvent::Found { running: None };
             self.feed(at, Input::Service(group.clone(), found));

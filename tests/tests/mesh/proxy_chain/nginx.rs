@@ -12,15 +12,15 @@ use baton_host::nginx::custom_directives::CustomDirectives;
 use baton_host::nginx::site_rules::SiteIncludes;
 use baton_host::nginx::site_settings::HopSettings;
 use baton_host::site::SiteKind;
+use baton_operations::proxy_chain::{ChainBalancer, ChainRole, ProxyChain};
 use baton_provision::provisioning::file_site::FileSite;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::{GroupDomains, GroupKind};
-use baton_rollout::external_balancer::ExternalBalancer;
-use baton_rollout::proxy_chain::{ChainBalancer, ChainRole, ProxyChain};
 use baton_spec::site::SiteRules;
 use baton_tests::binaries::run;
 use baton_tests::mesh::wait;
 use baton_tests::ports::free_port;
+use baton_traffic::balancer::external::ExternalBalancer;
 use tempfile::TempDir;
 
 use super::echo;

@@ -1,8 +1,8 @@
 //! The longest valid names, and names that differ in one sign, in nginx, HAProxy and systemd.
 
 use baton_base::limits::NAME_BYTES_MAX;
-use baton_rollout::domain::DOMAIN_BYTES_MAX;
 use baton_tests::lab::{Lab, LabImage, LabServer};
+use baton_traffic::site::domain::DOMAIN_BYTES_MAX;
 
 const PROCESS: &str = r#"
 run.command = ["node", "-e", "require('http').createServer((_, it) => it.end(fs.readFileSync('index.php'))).listen(process.argv[1])", "${port}"]

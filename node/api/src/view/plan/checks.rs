@@ -2,16 +2,16 @@
 //! need facts from the servers.
 
 use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::slot::SideBySide;
 use baton_base::time::{Instant, UnixTime};
 use baton_protocol::node::Node;
-use baton_rollout::agent::balancer::AgentCheckState;
 use baton_rollout::agent::report::MemoryShortage;
 use baton_rollout::cluster::cap::CapError;
 use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
 use baton_rollout::cluster::event::CommandRejection;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::fix::Explanation;
-use baton_rollout::slot::SideBySide;
+use baton_traffic::balancer::reading::AgentCheckState;
 
 use super::{PlannedRelease, RolloutPlan};
 use crate::command_names::with_current_names;

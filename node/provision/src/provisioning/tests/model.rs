@@ -11,7 +11,7 @@ use baton_files::engine::ContainerEngine;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::Config;
 use baton_host::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
-use baton_rollout::domain::Domain;
+use baton_traffic::site::domain::Domain;
 
 use super::super::change::{DEFAULT_SITE, FileOwnership, PlanStep};
 use super::super::machine::{EntryKind, Machine, PortUser, UnitFact};

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use baton_rollout::slot::Slot;
+use baton_base::slot::Slot;
 
 use super::UnitSupervisor;
 use crate::container::rescue;

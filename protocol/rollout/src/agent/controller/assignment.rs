@@ -6,15 +6,15 @@
 
 use core::time::Duration;
 
-use crate::agent::visit::{BalancerSite, VisitRule};
 use crate::cluster::blue_green::Standby;
 use crate::cluster::canary::CanaryStage;
 use crate::cluster::group::MemberState;
 use crate::cluster::permit::PermitPhase;
 use crate::cluster::settings::DesiredSettings;
 use crate::cluster::settings::consistency::Inconsistency;
-use crate::slot::SideBySide;
 use baton_base::id::{PermitId, ReleaseId, RolloutId};
+use baton_base::slot::SideBySide;
+use baton_traffic::visit::{BalancerSite, VisitRule};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {

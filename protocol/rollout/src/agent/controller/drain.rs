@@ -5,14 +5,14 @@
 
 use core::time::Duration;
 
-use crate::agent::balancer::{AgentCheckState, InstanceTraffic};
 use crate::agent::service::Connections;
-use crate::external_balancer::{DEREGISTRATION_DELAY, HEALTH_PATH};
 use crate::fix::Fix;
 use crate::legacy_text::WAITS_FOR_CONNECTIONS;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_spec::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
+use baton_traffic::balancer::external::{DEREGISTRATION_DELAY, HEALTH_PATH};
+use baton_traffic::balancer::reading::{AgentCheckState, InstanceTraffic};
 
 use super::instance::Instance;
 use super::output::TrafficHook;

@@ -7,12 +7,12 @@ use core::time::Duration;
 use super::{ControllerContext, ServiceController};
 use crate::agent::report::{ServiceCondition, StartFailure, StartFailureKind};
 use crate::agent::service::{InstanceProcess, ProbeFailure, ServiceEvent};
-use crate::agent::visit::{VisitResponse, VisitResult};
 use crate::legacy_text::STARTING;
 use baton_base::id::{ReleaseId, RolloutId};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text;
 use baton_base::time::Instant;
+use baton_traffic::visit::{VisitResponse, VisitResult};
 
 /// One crash may come from a race with a database that starts, too.
 const CRASHES_MAX: u32 = 2;

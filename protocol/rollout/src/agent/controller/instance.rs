@@ -4,13 +4,13 @@
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{MemoryShortage, OVERRIDES_MAX, ServiceCondition};
 use crate::agent::service::{InstanceProcess, RestartPolicy, ServiceEvent};
-use crate::cluster::canary::Weight;
-use crate::slot::Slot;
 use baton_base::id::{ReleaseId, RevisionId, Round};
 use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::slot::Slot;
 use baton_base::text;
 use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
+use baton_traffic::balancer::weight::Weight;
 
 use super::hooks::HookRun;
 use super::output::{BalancerInstruction, ControllerOutput, ServiceAction};

@@ -50,7 +50,6 @@ mod workers;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use crate::agent::balancer::TrafficUpdate;
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
@@ -58,16 +57,17 @@ use crate::agent::service::ProbeFailure;
 use crate::agent::service::{InstanceProcess, ServiceEvent};
 use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::MemberState;
-use crate::slot::Slot;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{
     GroupName, Incarnation, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, Round,
 };
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::Slot;
 use baton_base::text;
 use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
+use baton_traffic::balancer::reading::TrafficUpdate;
 
 pub use assignment::{Assignment, HeldPermit, VariableAccess};
 use drain::Drain;

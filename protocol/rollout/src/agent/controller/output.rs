@@ -2,11 +2,11 @@
 //! leader.
 
 use crate::agent::journal::Journal;
-use crate::agent::visit::VisitRequest;
-use crate::cluster::canary::Weight;
 use crate::cluster::command::ClusterCommand;
-use crate::slot::Slot;
 use baton_base::id::ReleaseId;
+use baton_base::slot::Slot;
+use baton_traffic::balancer::weight::Weight;
+use baton_traffic::visit::VisitRequest;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControllerOutput {

@@ -10,9 +10,9 @@ use super::spare::SpareState;
 use crate::agent::report::{CrashReport, FailureExtent};
 use crate::agent::service::{InstanceProcess, ProbeFailure, ServiceEvent};
 use crate::cluster::blue_green::Standby;
-use crate::slot::Slot;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::Slot;
 use baton_base::text;
 use baton_base::time::Instant;
 

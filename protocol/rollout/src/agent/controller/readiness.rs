@@ -7,7 +7,6 @@
 
 use core::time::Duration;
 
-use crate::agent::balancer::InstanceTraffic;
 use crate::agent::releases::ReleaseManager;
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::cluster::permit::PermitPhase;
@@ -16,6 +15,7 @@ use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_spec::service::{ReadinessProbe, ServiceSpec};
+use baton_traffic::balancer::reading::InstanceTraffic;
 
 use super::drain::return_delay;
 use super::output::{BalancerInstruction, ServiceAction, TrafficHook};

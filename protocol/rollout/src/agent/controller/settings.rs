@@ -8,9 +8,9 @@
 use crate::agent::report::{ServiceCondition, SettingsReport};
 use crate::agent::service::{InstanceProcess, ServiceEvent};
 use crate::fix::Fix;
-use crate::slot::Slot;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::Slot;
 
 use super::ServiceController;
 use super::assignment::VariableAccess;

@@ -6,10 +6,10 @@
 
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::fix::Fix;
-use crate::slot::SideBySide;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::SideBySide;
 use baton_base::time::Instant;
 
 use super::assignment::HeldPermit;

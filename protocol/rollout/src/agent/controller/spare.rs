@@ -7,13 +7,13 @@
 //! These states are not stored. After a restart of the daemon, a running spare counts as in use
 //! until it is seen not to be.
 
-use crate::agent::balancer::InstanceTraffic;
 use crate::agent::report::{ServiceCondition, SpareReport};
 use crate::agent::service::{InstanceProcess, ServiceEvent};
 use crate::cluster::blue_green::Standby;
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::InstanceTraffic;
 
 use super::drain::{CHECK_INTERVAL, Drain, DrainProgress};
 use super::output::{BalancerInstruction, ServiceAction, TrafficHook};

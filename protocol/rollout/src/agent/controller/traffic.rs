@@ -1,11 +1,11 @@
 //! Traffic of a service: the instructions that its balancers get, and what the leader reports that
 //! they actually do.
 
-use crate::agent::balancer::{InstanceTraffic, TrafficUpdate};
 use crate::agent::releases::ReleaseManager;
 use baton_base::id::Round;
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::{InstanceTraffic, TrafficUpdate};
 
 use super::drain::balancer_delay;
 use super::instance::Instance;

@@ -6,13 +6,13 @@
 //! under the same permit (the leader's permission to take the service out of use). Until then,
 //! nothing starts in the slot.
 
-use crate::agent::balancer::InstanceTraffic;
 use crate::agent::service::InstanceProcess;
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::cluster::group::MemberState;
-use crate::slot::Slot;
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
+use baton_traffic::balancer::reading::InstanceTraffic;
 
 use super::state::ServiceState;
 use super::{ControllerContext, ServiceController};

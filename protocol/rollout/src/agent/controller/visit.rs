@@ -21,19 +21,19 @@ use super::{ControllerContext, ServiceController};
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
-use crate::agent::visit::comparison::{VisitAssessment, VisitComparison};
-use crate::agent::visit::{
-    BASELINE_RESPONSE_TIMEOUT, BalancerSite, NEW_RESPONSE_TIMEOUT, VisitMessage, VisitReport,
-    VisitRequest, VisitResponse, VisitResult, VisitRule,
-};
 use crate::cluster::group::MemberState;
 use crate::legacy_text::FAILING_VISIT;
-use crate::slot::Slot;
 use baton_base::id::{PermitId, ReleaseId, RolloutId, Round};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
+use baton_base::slot::Slot;
 use baton_base::text;
 use baton_base::time::Instant;
+use baton_traffic::visit::comparison::{VisitAssessment, VisitComparison};
+use baton_traffic::visit::{
+    BASELINE_RESPONSE_TIMEOUT, BalancerSite, NEW_RESPONSE_TIMEOUT, VisitMessage, VisitReport,
+    VisitRequest, VisitResponse, VisitResult, VisitRule,
+};
 
 /// Time that a cold instance gets to warm up, once its failure is known not to be shared. A release
 /// without a process gets less: it does not warm up, and it has users meanwhile.

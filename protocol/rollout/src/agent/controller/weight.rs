@@ -1,7 +1,8 @@
 //! Weight of the service in its balancers: full, unless the service is a canary.
 
-use crate::cluster::canary::{CanaryStage, Weight};
+use crate::cluster::canary::CanaryStage;
 use baton_base::mutant::{self, Mutant};
+use baton_traffic::balancer::weight::Weight;
 
 use super::output::ServiceAction;
 use super::spare::SpareState;

@@ -4,8 +4,8 @@ use core::time::Duration;
 
 use crate::agent::report::ServiceCondition;
 use crate::cluster::group::MemberState;
-use crate::external_balancer::REGISTRATION_DELAY;
 use baton_base::time::Instant;
+use baton_traffic::balancer::external::REGISTRATION_DELAY;
 
 use super::drain::{CHECK_INTERVAL, Drain, DrainProgress, return_delay};
 use super::output::{BalancerInstruction, ServiceAction};

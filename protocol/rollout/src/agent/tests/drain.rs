@@ -3,12 +3,12 @@
 use super::holder::{Holder, PERMIT};
 use super::web;
 use crate::agent::Input;
-use crate::agent::balancer::{AgentCheckState, InstanceTraffic, TrafficUpdate};
 use crate::agent::controller::{BalancerInstruction, ServiceAction};
 use crate::agent::service::ServiceEvent;
-use crate::slot::Slot;
 use baton_base::id::{Round, Term};
+use baton_base::slot::Slot;
 use baton_spec::service::parse;
+use baton_traffic::balancer::reading::{AgentCheckState, InstanceTraffic, TrafficUpdate};
 
 const STREAMS: InstanceTraffic = InstanceTraffic::Nowhere { sessions: 6, waiting: 0 };
 

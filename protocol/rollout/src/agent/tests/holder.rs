@@ -18,7 +18,6 @@ use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::cluster::group::MemberState;
 use crate::cluster::permit::PermitPhase;
 use crate::cluster::tests::test_signer;
-use crate::slot::Slot;
 use baton_base::codec;
 use baton_base::disk::{DiskKey, WriteToken};
 use baton_base::id::{
@@ -27,6 +26,7 @@ use baton_base::id::{
 use baton_base::level::Level;
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
+use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;

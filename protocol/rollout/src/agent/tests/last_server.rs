@@ -5,7 +5,7 @@ use super::web;
 use crate::agent::Input;
 use crate::agent::controller::{BalancerInstruction, ServiceAction};
 use crate::agent::service::{ProbeFailure, ServiceEvent};
-use crate::slot::Slot;
+use baton_base::slot::Slot;
 
 fn serving(is_last: bool) -> Holder {
     let mut holder = Holder::new(None);

@@ -12,7 +12,7 @@ use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::cluster::group::MemberState;
 use crate::cluster::maintenance::WorkState;
 use crate::cluster::permit::PermitPhase;
-use crate::slot::Slot;
+use baton_base::slot::Slot;
 use baton_spec::service::parse;
 
 impl Holder {

@@ -14,8 +14,8 @@ use crate::cluster::blue_green::Standby;
 use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::MemberState;
 use crate::cluster::permit::PermitPhase;
-use crate::slot::{SideBySide, Slot};
 use baton_base::id::{Incarnation, LogIndex, PermitId, ReleaseId, Round, Term};
+use baton_base::slot::{SideBySide, Slot};
 use baton_spec::service::parse;
 
 #[test]

@@ -8,7 +8,7 @@ use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
 use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::MemberState;
-use crate::slot::Slot;
+use baton_base::slot::Slot;
 
 fn was_started_or_stopped(holder: &Holder) -> bool {
     let touches = |action: &ServiceAction| {

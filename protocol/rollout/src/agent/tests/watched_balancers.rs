@@ -6,12 +6,12 @@ use core::time::Duration;
 use super::holder::{Holder, PERMIT};
 use super::web;
 use crate::agent::Input;
-use crate::agent::balancer::{AgentCheckState, InstanceTraffic, TrafficUpdate};
 use crate::agent::controller::{BalancerInstruction, ServiceAction};
 use crate::agent::service::ServiceEvent;
 use crate::cluster::command::{CloseProof, ClusterCommand};
-use crate::slot::Slot;
 use baton_base::id::{LogIndex, PermitId, Round, Term};
+use baton_base::slot::Slot;
+use baton_traffic::balancer::reading::{AgentCheckState, InstanceTraffic, TrafficUpdate};
 
 /// Creates a holder that has instructed the balancer to drain, after report round 5.
 fn draining() -> Holder {

@@ -5,7 +5,7 @@ use super::web;
 use crate::agent::Input;
 use crate::agent::report::ServiceCondition;
 use crate::agent::service::{ServiceEvent, WorkerState};
-use crate::slot::Slot;
+use baton_base::slot::Slot;
 
 fn report(holder: &mut Holder, state: WorkerState, seconds: u64) {
     holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Workers(state)));

@@ -3,7 +3,7 @@
 
 use crate::cluster::group::Ports;
 use crate::cluster::settings::definition::ServiceLayout;
-use crate::slot::Slot;
+use baton_base::slot::Slot;
 
 /// Returns the port of each slot.
 pub fn slot_ports(ports: Ports) -> [Option<u16>; 2] {

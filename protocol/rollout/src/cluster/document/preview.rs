@@ -17,11 +17,11 @@ use crate::cluster::event::CommandRejection;
 use crate::cluster::group::{Group, Ports};
 use crate::cluster::policy::RolloutStrategy;
 use crate::cluster::settings::definition::GroupKind;
-use crate::domain::Domain;
 use crate::fix::{Explanation, Fix, explain};
-use crate::slot::Slot;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::slot::Slot;
+use baton_traffic::site::domain::Domain;
 
 /// A server's response to a preflight check of a definition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::values::{ByteSize, ConfigDuration, list, one, optional};
-use crate::external_balancer::IpNetwork;
+use baton_traffic::balancer::external::IpNetwork;
 
 /// Maximum number of CDN networks. CloudFront has about 200.
 pub const CDN_NETWORKS_MAX: usize = 512;

@@ -9,9 +9,9 @@ use crate::cluster::event::CommandRejection;
 use crate::cluster::group::Group;
 use crate::cluster::rollout::RolloutPhase;
 use crate::cluster::settings::definition::GroupDefinition;
-use crate::domain::Domain;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
+use baton_traffic::site::domain::Domain;
 
 /// Advice for moving between two kinds of balancer without dropping traffic.
 const SINGLE_PORT_ADVICE: &str =

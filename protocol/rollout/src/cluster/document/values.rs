@@ -14,11 +14,11 @@ use crate::cluster::freeze::FreezeWindow;
 use crate::cluster::policy::{OnFailure, RolloutStrategy};
 use crate::cluster::settings::definition::GroupKind;
 use crate::cluster::zones::ZonePolicy;
-use crate::domain::Domain;
-use crate::external_balancer::IpNetwork;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, NodeName};
 use baton_spec::duration;
+use baton_traffic::balancer::external::IpNetwork;
+use baton_traffic::site::domain::Domain;
 
 /// A value that is written the same way in a document and in a CLI option.
 pub trait ConfigValue: Sized {

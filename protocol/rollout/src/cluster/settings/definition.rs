@@ -11,14 +11,14 @@ use crate::cluster::ClusterState;
 use crate::cluster::document::activation::Activation;
 use crate::cluster::document::site::SiteSettings;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
-use crate::domain::Domain;
-use crate::external_balancer::ExternalBalancer;
-use crate::monitor::problem::ProblemKind;
+use crate::problem::ProblemKind;
 use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
 use baton_mesh::trust::certificate::MemberRole;
+use baton_traffic::balancer::external::ExternalBalancer;
+use baton_traffic::site::domain::Domain;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDefinition {
@@ -48,7 +48,7 @@ pub struct GroupDefinition {
     /// Directory and activation command. They too change only with the whole document.
     #[serde(default, with = "Field::<7>")]
     pub activation: Activation,
-    /// [Facts](crate::monitor::problem::Problem::fact) that lift problems. They too change only with
+    /// [Facts](crate::problem::Problem::fact) that lift problems. They too change only with
     /// the whole document.
     #[serde(default, with = "Field::<8>")]
     pub intended: BTreeSet<String>,

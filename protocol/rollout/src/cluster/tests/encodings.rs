@@ -6,10 +6,10 @@ use super::*;
 /// Returns the encoded commands about crashes, errors and rollbacks.
 fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     use crate::agent::report::CrashReport;
-    use crate::agent::request_counts::RequestCount;
     use crate::cluster::health::{AlarmKind, HealthRecord};
     use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations};
     use crate::cluster::rollback::{RollbackLimits, RollbackLimitsCommand};
+    use baton_guard::request_counts::RequestCount;
 
     let mut mesh = TestCluster::new(3, "1");
     mesh.skip_entry();

@@ -1,18 +1,18 @@
 //! Tests of the level 6 rules: repeated commands, retries, and consent to downtime.
 
 use super::*;
-use crate::agent::balancer::BackendServer;
-use crate::agent::routes::{RequestOutcome, RouteCount};
-use crate::agent::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
-use crate::agent::visit::{VisitMessage, VisitResponse, VisitResult};
 use crate::cluster::cap::CapError;
 use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations, RouteCoverage};
 use crate::cluster::rollout::Rollout;
 use crate::cluster::settings::SettingsCommand;
 use crate::cluster::settings::definition::{DefineGroup, GroupDefinition};
 use crate::cluster::task::TaskOutcome;
+use baton_guard::routes::counts::{RequestOutcome, RouteCount};
 use baton_mesh::trust::credential::Permission;
 use baton_spec::task::TaskTime;
+use baton_traffic::balancer::reading::BackendServer;
+use baton_traffic::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
+use baton_traffic::visit::{VisitMessage, VisitResponse, VisitResult};
 
 impl TestCluster {
     fn same_deployment(&self) -> NewRollout {

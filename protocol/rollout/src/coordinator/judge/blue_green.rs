@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
-use crate::agent::balancer::InstanceTraffic;
 use crate::agent::report::ServiceCondition;
 use crate::cluster::blue_green::SwitchStep;
 use crate::cluster::command::{Decision, RolloutVerdict};
@@ -15,6 +14,7 @@ use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_spec::task::TaskTime;
+use baton_traffic::balancer::reading::InstanceTraffic;
 
 impl<'a> RolloutEvaluation<'a> {
     /// Returns the decision that is due now. The members in `behind` are not switched yet.

@@ -4,15 +4,15 @@
 //! stages, and pauses before its end if the new release has a fault, too.
 
 use super::{RolloutEvaluation, RolloutProgress};
-use crate::agent::request_counts::RequestCount;
 use crate::cluster::command::RolloutVerdict;
 use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::HoldReason;
-use crate::coordinator::request_errors::comparison::ReleaseComparison;
-use crate::coordinator::request_errors::history::{Second, second};
-use crate::coordinator::request_errors::sequential_test::is_material_difference;
 use crate::fix::{Fix, explain};
 use baton_base::mutant::{self, Mutant};
+use baton_guard::request_counts::RequestCount;
+use baton_guard::requests::comparison::ReleaseComparison;
+use baton_guard::requests::history::{Second, second};
+use baton_guard::requests::sequential_test::is_material_difference;
 
 /// What the leader knows about the previous release in one attempt of a rollout.
 #[derive(Debug, Default)]

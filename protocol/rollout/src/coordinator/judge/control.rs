@@ -4,15 +4,15 @@
 
 use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
 use crate::cluster::command::{Decision, RolloutVerdict};
-use crate::cluster::control_server::CONTROLS_MAX;
 use crate::cluster::permit::Permit;
 use crate::cluster::policy::OnFailure;
 use crate::cluster::rollout::HoldReason;
-use crate::coordinator::request_errors::history::second;
 use crate::fix::{Fix, explain};
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
+use baton_guard::requests::history::second;
+use baton_guard::requests::hold::CONTROLS_MAX;
 use baton_spec::task::TaskTime;
 
 /// The server with the most failures in this many last seconds becomes the control server.

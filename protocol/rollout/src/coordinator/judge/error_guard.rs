@@ -10,20 +10,20 @@ use core::time::Duration;
 
 use super::broken_previous::PreviousRelease;
 use super::{RolloutEvaluation, RolloutProgress};
-use crate::agent::request_counts::RequestCount;
 use crate::cluster::command::RolloutVerdict;
 use crate::cluster::observations::{ErrorRecord, GuardResult};
 use crate::cluster::rollout::HoldReason;
-use crate::coordinator::request_errors::baseline::baseline_requests;
-use crate::coordinator::request_errors::comparison::{ComparisonResult, ReleaseComparison};
-use crate::coordinator::request_errors::history::{RequestHistory, Second, second};
-use crate::coordinator::request_errors::hold::{HoldStatus, HoldTimers};
-use crate::coordinator::request_errors::sequential_test::Certainty;
-use crate::coordinator::routes::judgment::StreakAssessment;
 use crate::fix::{Fix, explain};
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_guard::request_counts::RequestCount;
+use baton_guard::requests::baseline::baseline_requests;
+use baton_guard::requests::comparison::{ComparisonResult, ReleaseComparison};
+use baton_guard::requests::history::{RequestHistory, Second, second};
+use baton_guard::requests::hold::{HoldStatus, HoldTimers};
+use baton_guard::requests::sequential_test::Certainty;
+use baton_guard::routes::judgment::StreakAssessment;
 
 /// Interval between two checks of a suspect release. It is short because users get errors in the
 /// meantime.

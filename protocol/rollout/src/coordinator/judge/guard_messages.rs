@@ -4,11 +4,11 @@
 use super::error_guard::CATCH_UP_DURATION;
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::cluster::observations::{RouteCoverage, UNSERVED_ROUTES_MAX};
-use crate::coordinator::request_errors::comparison::ComparisonResult;
-use crate::coordinator::request_errors::history::second;
-use crate::coordinator::request_errors::hold::SUSPICION_TIMEOUT_SECONDS;
-use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::fix::Fix;
+use baton_guard::requests::comparison::ComparisonResult;
+use baton_guard::requests::history::second;
+use baton_guard::requests::hold::SUSPICION_TIMEOUT_SECONDS;
+use baton_guard::requests::sequential_test::Certainty;
 
 impl RolloutEvaluation<'_> {
     /// Says why the rollout waits for more requests, if it does.

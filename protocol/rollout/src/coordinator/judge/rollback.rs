@@ -8,7 +8,6 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
-use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::ServiceCondition;
 use crate::cluster::command::{Decision, RolloutVerdict};
 use crate::cluster::rollout::HoldReason;
@@ -17,6 +16,7 @@ use crate::legacy_text::INCOMPLETE;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::text;
+use baton_traffic::balancer::reading::TrafficUpdate;
 
 /// How long a server must be unreachable before a rollback ends without it. A restart of its daemon
 /// takes less.

@@ -2,29 +2,28 @@
 //!
 //! In such a visit, a watcher (the node on a balancer's machine) requests pages through the
 //! balancer, as a user would. Visits run before the rollout, once the release has traffic, at the
-//! end, and repeatedly while they fail. `results` assesses them.
-
-mod results;
+//! end, and repeatedly while they fail.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::health_reports::HealthReports;
 use super::judge::RolloutEvaluation;
-use super::request_errors::history::{responding_release, second};
 use super::user_impact::with_settings_as_release;
 use super::{Coordinator, Output};
 use crate::agent::report::{ServiceCondition, ServiceReport};
-use crate::agent::visit::VisitMessage;
-use crate::agent::visit::real_site::{
-    FILES_MAX, SITE_VISIT_TIMEOUT, ServingRelease, SiteVisitRequest,
-};
 use crate::cluster::ClusterState;
+use crate::coordinator::user_impact::responding_release;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, RolloutId, Round};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use results::SiteVisitResults;
+use baton_guard::requests::history::second;
+use baton_traffic::visit::VisitMessage;
+use baton_traffic::visit::real_site::{
+    FILES_MAX, SITE_VISIT_TIMEOUT, ServingRelease, SiteVisitRequest,
+};
+use baton_traffic::visit::site_results::SiteVisitResults;
 
 /// Interval between two visits while the new release fails them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,13 +3,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::agent::balancer::BackendServer;
 use crate::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
 use crate::agent::journal::Journal;
 use crate::agent::report::HealthReport;
 use crate::agent::report::{ServiceCondition, ServiceReport};
-use crate::agent::request_counts::Details;
-use crate::agent::visit::{BalancerSite, VisitMessage, VisitReport};
 use crate::cluster::job::{JobCommand, RunId, RunReport};
 use crate::cluster::level::LevelRaise;
 use crate::cluster::observations::RolloutObservations;
@@ -19,9 +16,12 @@ use baton_base::id::NodeId;
 use baton_base::id::{ChunkHash, Nonce};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
+use baton_guard::request_counts::Details;
 use baton_release::build::{BuildDecision, BuildRecord, BuildRequest, EarlierBuild};
 use baton_release::header::Header;
 use baton_spec::service::{Readiness, ReadinessProbe};
+use baton_traffic::balancer::reading::BackendServer;
+use baton_traffic::visit::{BalancerSite, VisitMessage, VisitReport};
 
 /// Message about a visit, as a node sends it: the number of its variant, and its fields.
 #[derive(serde::Serialize)]

@@ -1,8 +1,8 @@
 //! Tests of canary stages, in which a release gets a share of the traffic.
 
 use super::*;
-use crate::cluster::canary::Weight;
 use crate::cluster::policy::RolloutStrategy;
+use baton_traffic::balancer::weight::Weight;
 
 /// Starts a rollout on three servers, with one canary for 5 % of the users and then for 20 %.
 fn with_canaries() -> TestLeader {

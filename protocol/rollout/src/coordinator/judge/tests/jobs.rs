@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::job::{JobCommand, OpenRun, RunId, RunReport};
 use crate::cluster::task::TaskOutcome;
-use crate::monitor::observer::Observer;
+use crate::events::observer::Observer;
 use baton_base::id::Nonce;
 use baton_base::time::UnixTime;
 use baton_spec::job::JobSummary;

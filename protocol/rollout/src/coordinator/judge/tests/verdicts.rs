@@ -3,11 +3,11 @@
 
 use super::*;
 use crate::agent::report::CrashReport;
-use crate::agent::request_counts::{Details, RequestCount};
-use crate::agent::routes::{RequestOutcome, RouteCount};
 use crate::cluster::health::AlarmCause;
 use crate::cluster::task::TaskOutcome;
 use baton_base::rng::Rng;
+use baton_guard::request_counts::{Details, RequestCount};
+use baton_guard::routes::counts::{RequestOutcome, RouteCount};
 use baton_spec::task::{TaskSummary, TaskTime};
 
 const ROUTES: [(&str, u64); 4] =

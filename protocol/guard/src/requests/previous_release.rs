@@ -1,0 +1,88 @@
+//! Tests whether a task of a rollout, such as a migration, has broken the previous release.
+//!
+//! Two things must hold. The previous release has begun to fail on all of its servers since the task,
+//! which rules out a single bad server. And the new release serves what it fails, which rules out an
+//! outage.
+
+use super::comparison::{ReleaseComparison, paired_periods, to_periods};
+use super::history::Second;
+use super::sequential_test::{
+    Certainty, ComparisonBaseline, assess, has_enough_requests, is_material_difference,
+};
+use crate::request_counts::RequestCount;
+use crate::routes::judgment::RouteComparison;
+
+/// Requests after which a server that does well speaks against a broken release.
+const TELLING_REQUESTS_MIN: u64 = 20;
+
+/// Seconds without a failure after which the previous release counts as recovered.
+const RECOVERY_SECONDS: usize = 10;
+
+impl ReleaseComparison<'_> {
+    /// Returns the requests of the previous release since the second `task_second`, if the task has
+    /// broken it.
+    pub fn broken_previous(self, task_second: Second) -> Option<RequestCount> {
+        let Self { history, release, previous, .. } = self;
+        let old_series = history.series(task_second, |_, it| it == previous);
+        let new_series = history.series(self.from_second, |_, it| it == release);
+        let old_total: RequestCount = old_series.values().copied().sum();
+        let is_suspect = |periods: &[_], baseline| {
+            let assessment = assess(periods, baseline);
+            assessment.certainty >= Certainty::Suspect && !assessment.has_ended
+        };
+        let fails_in_sum = || {
+            let first_new_second = new_series.keys().next().copied().unwrap_or(Second::MAX);
+            let concurrent = paired_periods(
+                old_series.range(first_new_second..).map(|(second, count)| (*second, *count)),
+                |second, _| new_series.get(&second).copied().unwrap_or_default(),
+            );
+            let baseline = ComparisonBaseline::Earlier(self.requests_before);
+            is_suspect(&to_periods(old_series.values().copied()), baseline)
+                && is_suspect(&concurrent, ComparisonBaseline::Others)
+                && self.has_worsened_on_each_old_server(task_second)
+        };
+        let fails_a_route = || {
+            let routes = RouteComparison {
+                history,
+                release: previous,
+                previous: None,
+                from_second: task_second,
+            };
+            let broken_route = routes.worst(|broken| {
+                broken.assessment.certainty >= Certainty::Suspect
+                    && history.routes.is_served_since(&broken.route, release, task_second)
+            });
+            broken_route.is_some()
+        };
+        (old_total.failed > 0 && (fails_a_route() || fails_in_sum())).then_some(old_total)
+    }
+
+    fn has_worsened_on_each_old_server(self, task_second: Second) -> bool {
+        let old_instances =
+            self.history.totals(task_second).filter(|(it, _)| it.1 == self.previous);
+        old_instances.into_iter().all(|(instance, since_task)| {
+            let earlier = self.history.seconds(instance, 0).take_while(|it| it.0 < task_second);
+            since_task.total() < TELLING_REQUESTS_MIN
+                || is_material_difference(since_task, earlier.map(|it| it.1).sum())
+        })
+    }
+
+    /// Whether the last requests of the previous release have all succeeded.
+    pub fn has_previous_recovered(self) -> bool {
+        let series = self.history.series(self.from_second, |_, it| it == self.previous);
+        let latest: RequestCount = series.into_values().rev().take(RECOVERY_SECONDS).sum();
+        latest.failed == 0 && latest.served >= TELLING_REQUESTS_MIN
+    }
+
+    /// Compares the release with the time before the rollout, as a broken previous release is no
+    /// measure. Returns whether it is clearly worse, and whether it had enough requests to tell.
+    pub fn compare_with_time_before(self) -> (bool, bool) {
+        let series = self.history.series(self.from_second, |_, it| it == self.release);
+        let (periods, baseline) =
+            (to_periods(series.into_values()), ComparisonBaseline::Earlier(self.requests_before));
+        (
+            assess(&periods, baseline).certainty == Certainty::Worse,
+            has_enough_requests(&periods, baseline),
+        )
+    }
+}

@@ -1,0 +1,14 @@
+//! Decisions that build on the log and its rollouts, and that no rollout needs.
+//!
+//! - [`monitor`]: when something counts as a problem, and which node notifies the admins
+//! - [`follow`]: which commit of a repository a follower deploys
+//! - [`workflow`]: plans for work on several servers
+//! - [`address_choice`], [`proxy_chain`]: how a balancer reaches a server, and whom it trusts
+//! - [`shared_storage`]: whether servers see the same data
+
+pub mod address_choice;
+pub mod follow;
+pub mod monitor;
+pub mod proxy_chain;
+pub mod shared_storage;
+pub mod workflow;

@@ -1,0 +1,4 @@
+//! The domains of a site, and their certificates.
+
+pub mod certificate;
+pub mod domain;
