@@ -99,6 +99,8 @@ const CACHED_TREES_MAX: usize = 4;
 #[derive(Debug)]
 pub struct Store {
     layout: Layout,
+    /// The daemon's user.
+    user: u32,
     files: FileCache,
     hashes: Arc<HashCache>,
     portions: portions::Portions,
@@ -181,6 +183,7 @@ impl Store {
         let hashes = HashCache::for_directory(&layout.releases()).into();
         let store = Self {
             layout,
+            user: rustix::process::geteuid().as_raw(),
             files,
             hashes,
             portions,

@@ -14,11 +14,8 @@ use baton_files::error::{IoContext as _, StoreError};
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 use baton_release::manifest::{EntryKind, ManifestEntry};
-use baton_rollout::agent::releases::CheckScope;
-use rustix::process::geteuid;
 
 use super::layout::TREE;
-use super::owner::is_restricted;
 use super::partial::lock_ignoring_poison;
 use super::{Store, disk};
 use crate::dir_handle::DirHandle;
@@ -83,7 +80,7 @@ impl Store {
         let Some(spare) = spare else { return Ok(is_kept) };
         let files = DirHandle::open(&spare).at("open", &spare)?;
         let is_intact = |entry: &ManifestEntry| {
-            !is_restricted(entry) && self.is_intact(&files, entry, CheckScope::Unverified)
+            files.stat(&entry.path).is_ok_and(|stat| self.is_shareable(&files, entry, &stat))
         };
         let kept = self.prune(&spare, ORDINARY_DIRECTORY, |path, found| {
             let Some((index, entry)) = find(entries, path, found)? else { return Ok(None) };
@@ -141,8 +138,7 @@ impl Store {
                 let is_usable = kind.is_file()
                     || (kind.is_dir()
                         && entry.metadata().is_ok_and(|it| {
-                            it.uid() == geteuid().as_raw()
-                                && it.mode() & directory_mode == directory_mode
+                            it.uid() == self.user && it.mode() & directory_mode == directory_mode
                         }));
                 let result = keep(&path, &entry).at("list", &location)?.filter(|_| is_usable);
                 own_result = own_result.filter(|_| result.is_some());

@@ -67,6 +67,19 @@ impl Store {
             && (is_cached() || self.hashes.read(stat.into(), read).is_ok())
     }
 
+    /// Returns whether a new release may share this file with an earlier one. Any other owner than the daemon
+    /// could change it in both.
+    pub(super) fn is_shareable(
+        &self,
+        tree: &DirHandle,
+        entry: &ManifestEntry,
+        stat: &Stat,
+    ) -> bool {
+        !is_restricted(entry)
+            && stat.st_uid == self.user
+            && self.is_intact_file(tree, entry, stat, CheckScope::Unverified)
+    }
+
     /// Hard-links a file of an earlier release into the new tree at `directory`, if it matches
     /// `entry`. Returns whether it did.
     pub(super) fn link_if_intact(
@@ -84,8 +97,7 @@ impl Store {
         let stat = self.hashes.link(earlier_tree, entry.path.as_ref(), || {
             disk::link_entry(earlier_tree, tree, &entry.path).map(|()| is_linked = true)
         });
-        let is_intact =
-            stat.is_ok_and(|stat| self.is_intact_file(tree, entry, &stat, CheckScope::Unverified));
+        let is_intact = stat.is_ok_and(|stat| self.is_shareable(tree, entry, &stat));
         // Remove the link, because a write to it would change the earlier release.
         if is_linked && !is_intact {
             disk::remove_file(&directory.join(&entry.path))?;
@@ -260,6 +272,14 @@ mod tests {
         assert_eq!(fs::read(fixture.page(fixture.update())).unwrap(), b"one");
         assert_eq!(fs::read(fixture.page(fixture.first)).unwrap(), b"two");
         assert!(fixture.is_damaged(fixture.first));
+    }
+
+    #[test]
+    fn file_of_another_owner_stays_out_of_the_next_release() {
+        let mut fixture = Fixture::new();
+        fixture.store.user += 1;
+        let inode = |release| fixture.page(release).metadata().unwrap().ino();
+        assert_ne!(inode(fixture.update()), inode(fixture.first));
     }
 
     #[test]
