@@ -9,6 +9,7 @@ mod maintenance;
 mod options;
 mod package;
 mod provision;
+mod scrub;
 mod ssh;
 mod terminal;
 mod transfer;

@@ -121,6 +121,9 @@ pub struct ScrubRequest {
     pub group: Option<GroupName>,
     /// Step to start, or none to ask for the state.
     pub step: Option<ScrubStep>,
+    /// Whether to verify only the release in service, and only its files whose metadata has changed.
+    #[serde(default)]
+    pub only_edits: bool,
 }
 
 /// Step of a scrub.

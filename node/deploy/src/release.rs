@@ -72,7 +72,12 @@ pub(crate) async fn make(
     if let Some(lock) = lock.as_ref().filter(|_| !options.is_clean)
         && let Some(release) = lock.earlier_release(context).await?
     {
-        return Ok(AcceptedRelease { id: release, cleanup: None });
+        // Seeding the same files again repairs them, if no other server could.
+        if source.source_kind.is_plain() {
+            let version = release.version.parse().map_err(CommandError::error)?;
+            seeding::seed(context, &source, options.service.clone(), Some(version)).await?;
+        }
+        return Ok(AcceptedRelease { id: release.id, cleanup: None });
     }
     // A job may have waited for another build, whose rollout may conflict with this one. So check
     // again.

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_api::view::ReleaseView;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, GroupName};
 
@@ -89,7 +90,7 @@ format!("waits for an earlier command, which is making a release for {group}. To
     pub(super) async fn earlier_release(
         &self,
         context: &ClientContext,
-    ) -> Result<Option<String>, CommandError> {
+    ) -> Result<Option<ReleaseView>, CommandError> {
         let Some(fingerprint) = &self.fingerprint else { return Ok(None) };
         let (last_upload, releases) = (
             fs::read_to_string(&self.last_upload_path).unwrap_or_default(),
@@ -108,7 +109,7 @@ format!("waits for an earlier command, which is making a release for {group}. To
             return Ok(None);
         };
         context.print_progress(|| format!("release {} {} was made of these files before; to make another one, choose a new --version", release.service, release.version));
-        Ok(Some(release.id.clone()))
+        Ok(Some(release.clone()))
     }
 
     /// Rejects a finished build if a release that was made meanwhile, for example on another

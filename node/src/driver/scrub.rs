@@ -92,10 +92,9 @@ impl ScrubHandle {
     }
 
     /// Reads a stored release at the speed of the disk, and returns its damage, which the node then repairs.
-    pub(crate) fn check_release(&self, release: ReleaseId) -> Option<String> {
+    pub(crate) fn check_release(&self, release: ReleaseId, scope: CheckScope) -> Option<String> {
         let store = self.store.upgrade()?;
-        let damage =
-            find_damage(&store, release, CheckScope::All).filter(|_| store.is_staged(release))?;
+        let damage = find_damage(&store, release, scope).filter(|_| store.is_staged(release))?;
         let event = StoreEvent::Checked { release, damage: Some(damage.clone()) };
         self.inputs.upgrade()?.blocking_send(Input::Store(event)).ok()?;
         Some(damage)

@@ -9,6 +9,7 @@ use baton_api::view::{self, ReleaseTransferView, ServerScrub};
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_host::clock;
 use baton_protocol::node::Node;
+use baton_rollout::agent::releases::CheckScope;
 use baton_rollout::cluster::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,7 @@ pub(crate) struct ScrubQuery {
     pub scrubbed_groups: BTreeMap<GroupName, Option<LogAccessPass>>,
     /// Whether a server that asks itself also means the releases of no such group.
     pub is_for_all: bool,
+    pub only_edits: bool,
 }
 
 /// Clones share their state.
@@ -73,14 +75,16 @@ impl Repairs {
             (is_local && query.is_for_all)
                 || services.iter().any(|service| service.as_str() == release.service)
         };
+        let is_in_service = |release: &ReleaseTransferView| {
+            let stable = groups.iter().filter_map(|name| cluster.groups().get(name)?.stable);
+            stable.into_iter().any(|id| id.to_string() == release.release)
+        };
+        let is_meant = |it: &_| if query.only_edits { is_in_service(it) } else { is_meant(it) };
         let releases = Vec::from_iter(view::transfers(node).into_iter().filter(is_meant));
         if let Some(step) = query.step {
-            self.start(
-                scrub.clone(),
-                step,
-                releases.iter().filter_map(|it| it.release.parse().ok()).collect(),
-                groups,
-            );
+            let ids = releases.iter().filter_map(|it| it.release.parse().ok()).collect();
+            let scope = if query.only_edits { CheckScope::Unverified } else { CheckScope::All };
+            self.start(scrub.clone(), (step, scope), ids, groups);
         }
         let state = self.state();
         let with_result = |mut release: ReleaseTransferView| {
@@ -105,7 +109,7 @@ impl Repairs {
     fn start(
         &self,
         scrub: ScrubHandle,
-        step: ScrubStep,
+        (step, scope): (ScrubStep, CheckScope),
         releases: Vec<ReleaseId>,
         groups: Vec<GroupName>,
     ) {
@@ -113,17 +117,17 @@ impl Repairs {
         self.state().running_steps += 1;
         tokio::task::spawn_blocking(move || {
             match step {
-                ScrubStep::Releases => repairs.check_releases(&scrub, &releases),
+                ScrubStep::Releases => repairs.check_releases(&scrub, &releases, scope),
                 ScrubStep::Directories => repairs.repair_directories(&scrub, &groups),
             }
             repairs.state().running_steps -= 1;
         });
     }
 
-    fn check_releases(&self, scrub: &ScrubHandle, releases: &[ReleaseId]) {
+    fn check_releases(&self, scrub: &ScrubHandle, releases: &[ReleaseId], scope: CheckScope) {
         self.state().damage.retain(|release, _| !releases.contains(release));
         for &release in releases {
-            if let Some(text) = scrub.check_release(release) {
+            if let Some(text) = scrub.check_release(release, scope) {
                 self.state().damage.insert(release, Damage::InStore(text));
             }
         }

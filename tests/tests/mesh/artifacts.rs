@@ -283,6 +283,21 @@ fn scrub_repairs_the_file_that_programs_read_on_another_server() {
 }
 
 #[test]
+fn deploying_the_release_in_service_puts_back_edited_and_deleted_files() {
+    let mesh = start(2, "");
+    deploy(&mesh, "v1", 0);
+    for damage in
+        ["printf v9 >model-2/model", "printf v9 >model-1/model", "rm model-2/.baton/current/model"]
+    {
+        shell(&mesh, damage, 0);
+        let output = deploy(&mesh, "v1", 0);
+        assert_eq!(shell(&mesh, "cat model-?/model", 0), "v1v1", "{damage}");
+        assert!(output.contains("has repaired damage in"), "{output}");
+    }
+    assert!(!deploy(&mesh, "v1", 0).contains("repaired"));
+}
+
+#[test]
 fn only_the_owner_reads_the_files_whatever_their_modes_are() {
     if !rustix::process::geteuid().is_root() {
         return baton_tests::skip::skip("only root can give files away");

@@ -121,14 +121,19 @@ pub(crate) async fn scrub_servers(
 /// groups that its key may manage.
 fn scrub_queries(
     node_state: &node::Node,
-    ScrubRequest { group: named_group, step }: &ScrubRequest,
+    ScrubRequest { group: named_group, step, only_edits }: &ScrubRequest,
 ) -> Result<BTreeMap<(String, NodeId), ScrubQuery>, ApiError> {
     let (cluster, own_id, is_for_all) =
         (node_state.cluster(), node_state.id(), named_group.is_none());
     if let Some(name) = named_group.as_ref().filter(|name| !cluster.groups().contains_key(name)) {
         return Err(ApiError::unknown(format!("there is no group {name}")));
     }
-    let new_query = || ScrubQuery { step: *step, scrubbed_groups: BTreeMap::new(), is_for_all };
+    let new_query = || ScrubQuery {
+        step: *step,
+        scrubbed_groups: BTreeMap::new(),
+        is_for_all,
+        only_edits: *only_edits,
+    };
     let mut queries = BTreeMap::new();
     queries.extend(is_for_all.then(|| ((cluster.node_name(own_id), own_id), new_query())));
     for (name, group) in
