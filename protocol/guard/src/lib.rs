@@ -5,6 +5,9 @@
 //! - [`requests`]: the failure rate of a whole release
 //! - [`routes`]: a single route that has stopped working
 
+mod deployment;
 pub mod request_counts;
 pub mod requests;
 pub mod routes;
+
+pub use deployment::Deployment;

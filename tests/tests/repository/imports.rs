@@ -103,3 +103,14 @@ fn only_the_parser_imports_commands() {
         );
     }
 }
+
+#[test]
+fn replicated_state_imports_neither_the_leader_nor_the_agent() {
+    let state = modules("protocol/rollout/src/cluster/");
+    assert!(state.len() > 10);
+    for (path, code) in state.iter().filter(|(path, _)| !path.contains(&"tests".to_owned())) {
+        let imports =
+            names_after(code.split("#[cfg(test)]\nmod tests {").next().unwrap(), "crate::");
+        assert!(!imports.iter().any(|it| it == "agent" || it == "coordinator"), "{path:?}");
+    }
+}

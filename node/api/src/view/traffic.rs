@@ -5,19 +5,20 @@ use core::fmt;
 use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, LogIndex, ReleaseId};
+use baton_base::id::{GroupName, LogIndex};
 use baton_base::time::Instant;
+use baton_guard::Deployment;
 use baton_guard::request_counts::RequestCount;
-use baton_guard::requests::history::second;
+use baton_guard::requests::history::{RequestHistory, second};
 use baton_guard::requests::symptom::Symptom;
 use baton_protocol::node::Node;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::observations::{ErrorRecord, GuardResult, RouteCoverage};
 use baton_rollout::cluster::rollout::Rollout;
+use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::coordinator::health_reports::HealthReports;
-use baton_rollout::coordinator::user_impact::responding_release;
-use baton_rollout::coordinator::user_impact::with_settings_as_release;
+use baton_rollout::coordinator::user_impact::responding_deployment;
 use baton_traffic::balancer::reading::Weighting;
 use baton_traffic::balancer::weight::Weight;
 use serde::{Deserialize, Serialize};
@@ -101,17 +102,14 @@ pub(super) fn recent_traffic(
     (name, group): NamedGroup<'_>,
 ) -> Vec<VersionTraffic> {
     let Some(reports) = node.coordinator().map(|it| it.reports()) else { return Vec::new() };
-    let mut counts: BTreeMap<_, RequestCount> = BTreeMap::new();
     let start_second = second(now).saturating_sub(RECENT_WINDOW_SECONDS);
     let totals = reports.requests(name).into_iter().flat_map(|it| it.totals(start_second));
-    for ((_, release), count) in
-        totals.filter(|(_, count)| count.total() + count.details.unanswered > 0)
-    {
-        *counts.entry(release).or_default() += count;
-    }
-    let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect_map();
-    let versions =
-        traffic_by_version((node.cluster(), reports), now, (name, group), &counts).into_iter();
+    let counts = totals
+        .filter(|(_, count)| count.total() + count.details.unanswered > 0)
+        .map(|((_, deployment), count)| (deployment, vec![count]));
+    let trial = group.rollouts.last().filter(|it| it.phase != RolloutPhase::Done);
+    let versions = traffic_by_version((node.cluster(), reports), now, (name, group), trial, counts)
+        .into_iter();
     versions.map(|traffic| VersionTraffic { steps: Vec::new(), ..traffic }).collect()
 }
 
@@ -127,17 +125,27 @@ pub(super) fn last_rollout_traffic(
         Some(history) => Some(&history.timeline).filter(|it| it.rollout == group.last_rollout())?,
         None => &Default::default(),
     };
-    let versions =
-        traffic_by_version((node.cluster(), reports), now, (name, group), &timeline.releases);
+    let (trial, counts) = (group.rollouts.last(), timeline.deployments.clone());
+    let versions = traffic_by_version((node.cluster(), reports), now, (name, group), trial, counts);
     Some(RolloutTraffic { step_seconds: timeline.step_seconds, versions })
 }
 
+/// Sums the requests of each release. If `trial` changes only settings, its candidate stands apart.
 fn traffic_by_version(
     (cluster, reports): (&ClusterState, &HealthReports),
     now: Instant,
     (name, group): NamedGroup<'_>,
-    counts: &BTreeMap<ReleaseId, Vec<RequestCount>>,
+    trial: Option<&Rollout>,
+    requests: impl IntoIterator<Item = (Deployment, Vec<RequestCount>)>,
 ) -> Vec<VersionTraffic> {
+    let new_settings = trial.filter(|it| it.is_settings_only()).map(|it| group.candidate(it));
+    let row_of = |deployment: Deployment| (deployment.release, Some(deployment) == new_settings);
+    let mut counts: BTreeMap<_, Vec<RequestCount>> = BTreeMap::new();
+    for (deployment, steps) in requests {
+        let sums = counts.entry(row_of(deployment)).or_default();
+        sums.resize(sums.len().max(steps.len()), RequestCount::default());
+        sums.iter_mut().zip(steps).for_each(|(sum, step)| *sum += step);
+    }
     let mut weights: BTreeMap<_, u64> = BTreeMap::new();
     let servers = group
         .watchers
@@ -149,53 +157,33 @@ fn traffic_by_version(
             Weighting::Scaled { configured } => configured,
             Weighting::Ignored { .. } => Weight::FULL.0.into(),
         };
-        let release = service.and_then(|(service, ports)| {
-            let adjusted_report = group
-                .unsettled_rollout()
-                .and_then(|rollout| with_settings_as_release(service, rollout));
-            responding_release(adjusted_report.as_ref().unwrap_or(service), ports, id.slot, server)
-        });
-        *weights.entry(release).or_default() += u64::from(weight);
+        let deployment = service.and_then(|it| responding_deployment(group, it, id.slot, server));
+        *weights.entry(deployment.map(row_of)).or_default() += u64::from(weight);
     }
     let total_weight: u64 = weights.values().sum();
-    let running_releases = group.members.values().filter_map(|it| it.running);
-    let releases = weights
-        .keys()
-        .flatten()
-        .chain(counts.keys())
-        .copied()
-        .chain(running_releases)
-        .collect_set();
-    let mut releases = Vec::from_iter(releases);
-    releases.sort_by_key(|release_id| {
-        cluster.releases().get(release_id).map(|registered| registered.header.sequence)
-    });
+    let running = group.members.values().filter_map(|it| Some((it.running?, false)));
+    let rows = weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect_set();
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by_key(|(release, _)| cluster.releases().get(release).map(|it| it.header.sequence));
     let rollout_start_index = group.last_rollout().map_or(LogIndex::default(), |it| it.0);
-    let view = |release| {
-        let steps = counts.get(&release).cloned().unwrap_or_default();
+    let view = |row @ (release, has_new_settings)| {
+        let steps = counts.get(&row).cloned().unwrap_or_default();
+        let suffix = if has_new_settings { " with new settings" } else { "" };
         VersionTraffic {
-            version: match group
-                .rollouts
-                .iter()
-                .rfind(|rollout| rollout.is_settings_only() && rollout.error_guard_id() == release)
-            {
-                Some(rollout) => {
-                    format!("{} with new settings", cluster.version_of(rollout.release))
-                }
-                None => cluster.version_of(release),
-            },
-            weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + total_weight / 2)
+            version: cluster.version_of(release) + suffix,
+            weight_percent: (100 * weights.get(&Some(row)).unwrap_or(&0) + total_weight / 2)
                 .checked_div(total_weight),
             requests: reports.requests(name).map(|_| steps.iter().copied().sum()),
             restarts: group
                 .health
                 .crashes_of(release, rollout_start_index)
+                .filter(|_| !has_new_settings)
                 .map(|it| it.report.count)
                 .fold(0, u32::saturating_add),
             steps,
         }
     };
-    releases.into_iter().map(view).collect()
+    rows.into_iter().map(view).collect()
 }
 
 /// Returns why baton would not notice failed requests in a group. `are_requests_counted` says
@@ -217,14 +205,14 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
     // The replicated log has the counts as of the last decision. The leader replaces them with its
     // newer ones.
     let (cluster, mut record) = (node.cluster(), rollout.observations.error_record);
-    let history = node.coordinator().and_then(|it| it.reports().requests(&rollout.group));
-    if let Some(timeline) =
-        history.map(|it| &it.timeline).filter(|it| it.rollout == Some(rollout.id))
-        && let Some((record, previous)) = record.as_mut().zip(rollout.previous)
-        && timeline.total(rollout.error_guard_id()).total() >= record.release.total()
+    if let Some(reports) = node.coordinator().map(|it| it.reports())
+        && let Some(RequestHistory { timeline, .. }) = reports.requests(&rollout.group)
+        && timeline.rollout == Some(rollout.id)
+        && let Some((record, baseline)) = record.as_mut().zip(reports.baseline(group, rollout))
+        && let requests = timeline.total(group.candidate(rollout))
+        && requests.total() >= record.release.total()
     {
-        (record.release, record.previous_release) =
-            (timeline.total(rollout.error_guard_id()), timeline.total(previous));
+        (record.release, record.previous_release) = (requests, timeline.total(baseline));
     }
     let not_judged = |reason: &str| format!("errors not judged: {reason}");
     let has_not_failed = |it: &ErrorRecord| it.result != GuardResult::Failed;

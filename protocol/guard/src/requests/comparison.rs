@@ -15,10 +15,11 @@ use super::sequential_test::{
     is_material_difference,
 };
 use super::symptom::Symptom;
+use crate::Deployment;
 use crate::request_counts::RequestCount;
 use crate::routes::judgment::{BrokenRoute, ControlResult, RouteComparison, StreakAssessment};
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{NodeId, ReleaseId};
+use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 
 /// Windows at the end of the previous release's traffic, in seconds, that show whether an outage
@@ -48,10 +49,10 @@ const LINGERING_MAX: u64 = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseComparison<'a> {
     pub history: &'a RequestHistory,
-    /// Release that is judged.
-    pub release: ReleaseId,
-    /// Release that it replaces.
-    pub previous: ReleaseId,
+    /// Deployment that is judged.
+    pub candidate: Deployment,
+    /// Deployment that it replaces.
+    pub previous: Deployment,
     /// Requests before the rollout.
     pub requests_before: RequestCount,
     /// First second that counts.
@@ -109,7 +110,7 @@ impl ReleaseComparison<'_> {
     pub fn run(self) -> ComparisonResult {
         let mut result = self.compare_failures();
         let (new_total, old_total) =
-            (self.total(self.release, self.from_second), self.total(self.previous, 0));
+            (self.total(self.candidate, self.from_second), self.total(self.previous, 0));
         let concurrent_old_total = self.total(self.previous, self.from_second);
         for symptom in Symptom::ALL {
             let symptom_result = (result.certainty() < Certainty::Worse)
@@ -124,7 +125,7 @@ impl ReleaseComparison<'_> {
         // back.
         let lingering_max =
             new_total.total().max(old_total.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
-        let stalled = self.history.stalls.unusual_count(self.release, self.from_second);
+        let stalled = self.history.stalls.unusual_count(self.candidate, self.from_second);
         ComparisonResult {
             is_previous_flawless: old_total.failed == 0,
             has_stalled_requests: stalled
@@ -136,8 +137,8 @@ impl ReleaseComparison<'_> {
     /// Returns the worst route that speaks against the release at `now`. A mere doubt expires if
     /// nobody requests its route again.
     pub fn worst_route(self, now: Second) -> Option<BrokenRoute> {
-        let Self { history, release, previous, from_second: from, .. } = self;
-        RouteComparison { history, release, previous: Some(previous), from_second: from }.worst(
+        let Self { history, candidate, previous, from_second: from, .. } = self;
+        RouteComparison { history, candidate, previous: Some(previous), from_second: from }.worst(
             |broken| {
                 broken.assessment.certainty > Certainty::Doubtful
                     || now < broken.last_failure.0 + DOUBT_HOLD_SECONDS
@@ -145,8 +146,8 @@ impl ReleaseComparison<'_> {
         )
     }
 
-    fn total(self, release: ReleaseId, from: Second) -> RequestCount {
-        self.history.total_after_warmup((release, from), 0, from)
+    fn total(self, candidate: Deployment, from: Second) -> RequestCount {
+        self.history.total_after_warmup((candidate, from), 0, from)
     }
 
     /// Compares the releases with `symptom` counted as a failure, if the symptom dominates. The
@@ -156,9 +157,9 @@ impl ReleaseComparison<'_> {
         symptom: Symptom,
         [new_total, concurrent_old_total]: [RequestCount; 2],
     ) -> Option<ComparisonResult> {
-        let (history, since) = (self.history, (self.release, self.from_second));
+        let (history, since) = (self.history, (self.candidate, self.from_second));
         let (usual_requests, last_second) =
-            (self.requests_before + concurrent_old_total, history.last_second(self.release)?);
+            (self.requests_before + concurrent_old_total, history.last_second(self.candidate)?);
         let is_relevant = match symptom {
             Symptom::Refused => !mutant::active(Mutant::RefusalsIgnored),
             Symptom::Redirected => !self.redirects_are_intended,
@@ -222,11 +223,11 @@ impl ReleaseComparison<'_> {
     }
 
     fn compare_failures(self) -> ComparisonResult {
-        let old_series = self.history.series(0, |_, release| release == self.previous);
+        let old_series = self.history.series(0, |_, it| it == self.previous);
         let instance_totals = self
             .history
             .totals(self.from_second)
-            .filter(|((_, it), count)| *it == self.release && count.total() > 0);
+            .filter(|((_, it), count)| *it == self.candidate && count.total() > 0);
         let mut server_totals: Vec<_> =
             instance_totals.map(|((node, _), count)| (count, node)).collect();
         let nodes =
@@ -266,8 +267,8 @@ impl ReleaseComparison<'_> {
         nodes: &BTreeSet<NodeId>,
         old_series: &RequestSeries,
     ) -> ComparisonResult {
-        let mut new_series = self.history.series(self.from_second, |node, release| {
-            release == self.release && nodes.contains(&node)
+        let mut new_series = self.history.series(self.from_second, |node, candidate| {
+            candidate == self.candidate && nodes.contains(&node)
         });
         let new_total = unanswered_as_served(new_series.values().copied().sum());
         let mut alone_series =
@@ -367,7 +368,7 @@ impl ReleaseComparison<'_> {
         let periods = paired_periods(old_seconds, others);
         let old_assessment = assess(&periods, ComparisonBaseline::Others);
         let new_seconds =
-            || self.history.seconds((node, self.release), self.from_second).map(|(_, it)| it);
+            || self.history.seconds((node, self.candidate), self.from_second).map(|(_, it)| it);
         let new_assessment =
             assess(&to_periods(new_seconds()), ComparisonBaseline::Earlier(old_assessment.judged));
         // On a quiet site, a few failures are all that a bad server can show.

@@ -1,19 +1,20 @@
 //! Per-second request counts of each instance of a group over the last minutes, derived from the
 //! balancers' counters.
 //!
-//! An instance is one release on one server.
+//! An instance is one deployment on one server.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::exemptions::Exemptions;
 use super::symptom::Symptom;
 use super::timeline::RequestTimeline;
+use crate::Deployment;
 use crate::request_counts::RequestCount;
 use crate::routes::counts::{RequestOutcome, RouteCount};
 use crate::routes::history::RouteHistory;
 use crate::routes::stalls::StalledRequests;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{NodeId, ReleaseId};
+use baton_base::id::{NodeId, RevisionId};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_spec::intended::IntendedResponses;
@@ -21,12 +22,8 @@ use baton_spec::intended::IntendedResponses;
 /// Seconds for which requests are remembered.
 pub const HISTORY_SECONDS: u64 = 300;
 /// Longest gap between two samples, in seconds, whose requests are still counted. During a longer
-/// gap, the server may have changed its release twice.
+/// gap, the server may have changed its deployment twice.
 const GAP_MAX: u64 = 3;
-
-/// Placeholder release under which the routes keep their history from before the last change of
-/// settings.
-pub const REPLACED_SETTINGS: ReleaseId = ReleaseId([0; 32]);
 
 /// Second of the leader's clock.
 pub type Second = u64;
@@ -50,8 +47,8 @@ pub struct CounterId {
 /// What one reading of a balancer shows about an instance.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestObservation<'a> {
-    /// Release that responds, unless an instance there is draining or stopping.
-    pub release: Option<ReleaseId>,
+    /// Deployment that responds, unless an instance there is draining or stopping.
+    pub deployment: Option<Deployment>,
     /// Whether the balancer sends new requests.
     pub gets_requests: bool,
     /// Requests since the balancer loaded its configuration.
@@ -68,8 +65,8 @@ pub struct RequestObservation<'a> {
 struct CounterSample {
     at: Second,
     count: RequestCount,
-    /// Release that gets the requests from here on.
-    release: Option<ReleaseId>,
+    /// Deployment that gets the requests from here on.
+    deployment: Option<Deployment>,
     has_routes: bool,
 }
 
@@ -77,14 +74,17 @@ struct CounterSample {
 #[derive(Debug, Default)]
 pub struct RequestHistory {
     last_samples: BTreeMap<CounterId, CounterSample>,
-    instances: BTreeMap<(NodeId, ReleaseId), VecDeque<(Second, RequestCount)>>,
+    instances: BTreeMap<(NodeId, Deployment), VecDeque<(Second, RequestCount)>>,
     /// Requests since the start of the last rollout.
     pub timeline: RequestTimeline,
     /// Requests of each route.
     pub routes: RouteHistory,
     pub stalls: StalledRequests,
-    /// Release that answers even a visit (baton's own test requests) of the real site with 429.
-    pub rate_limited_release: Option<ReleaseId>,
+    revision: Option<RevisionId>,
+    /// Revision that was in force before the present one.
+    pub replaced_revision: Option<RevisionId>,
+    /// Deployment that answers even a visit (baton's own test requests) of the real site with 429.
+    pub rate_limited_deployment: Option<Deployment>,
 }
 
 impl RequestHistory {
@@ -92,27 +92,30 @@ impl RequestHistory {
         let count = server.count;
         let last_sample = self.last_samples.get(&id).copied();
         // The balancer counts connections that a restart ends as errors, but they belong to neither
-        // release. So a release counts only from the first sample in which the balancer sends to
-        // it.
-        let release = server.release.filter(|responding| {
+        // deployment. So a deployment counts only from the first sample in which the balancer sends
+        // to it.
+        let deployment = server.deployment.filter(|responding| {
             server.gets_requests
-                || last_sample.is_some_and(|last_sample| last_sample.release == Some(*responding))
+                || last_sample
+                    .is_some_and(|last_sample| last_sample.deployment == Some(*responding))
         });
         self.last_samples.insert(
             id,
-            CounterSample { at: now, count, release, has_routes: server.routes.is_some() },
+            CounterSample { at: now, count, deployment, has_routes: server.routes.is_some() },
         );
         if let Some(stalled) = server.stalled_requests {
-            self.stalls.record_sample(now, id, release, stalled);
+            self.stalls.record_sample(now, id, deployment, stalled);
         }
-        let last_sample = last_sample
-            .filter(|sample| sample.release == release && now.saturating_sub(sample.at) <= GAP_MAX);
+        let last_sample = last_sample.filter(|sample| {
+            sample.deployment == deployment && now.saturating_sub(sample.at) <= GAP_MAX
+        });
         // After a reload, the balancer counts from 0 again. That loses the requests of one sample.
-        if let Some((release, new_requests)) =
-            release.zip(last_sample.and_then(|it| count.checked_sub(it.count)))
+        if let Some((deployment, new_requests)) =
+            deployment.zip(last_sample.and_then(|it| count.checked_sub(it.count)))
             && (server.gets_requests || new_requests != RequestCount::default())
         {
-            let reaches_page = server.reaches_page && self.rate_limited_release != Some(release);
+            let reaches_page =
+                server.reaches_page && self.rate_limited_deployment != Some(deployment);
             let exemptions =
                 Exemptions { intended: server.intended, reaches_page, route_history: &self.routes };
             // A report may repeat the last sample.
@@ -126,14 +129,14 @@ impl RequestHistory {
                     || !exemptions.covers(route_count)
             }));
             let judged_requests = exemptions.apply(new_requests, server.routes);
-            self.add(now, (id.node, release), judged_requests);
+            self.add(now, (id.node, deployment), judged_requests);
             routes
                 .into_iter()
-                .for_each(|route_count| self.routes.add(now, (id.node, release), route_count));
+                .for_each(|route_count| self.routes.add(now, (id.node, deployment), route_count));
         }
     }
 
-    pub fn add(&mut self, now: Second, instance: (NodeId, ReleaseId), count: RequestCount) {
+    pub fn add(&mut self, now: Second, instance: (NodeId, Deployment), count: RequestCount) {
         let series = self.instances.entry(instance).or_default();
         match series.back_mut().filter(|(second, _)| *second == now) {
             Some((_, sum)) => *sum += count,
@@ -142,18 +145,18 @@ impl RequestHistory {
         self.timeline.add(now, instance.1, count);
     }
 
-    /// Whether the instances of `release` serve less than half as many requests from the second
+    /// Whether the instances of `deployment` serve less than half as many requests from the second
     /// `from` on as the instances of `previous` did.
     ///
     /// This tells a broken site from a scanner. A scanner only adds 4xx responses, even if a
     /// balancer sends all its requests to one server.
     pub fn has_lost_users(
         &self,
-        (release, from): (ReleaseId, Second),
-        previous: ReleaseId,
+        (deployment, from): (Deployment, Second),
+        previous: Deployment,
     ) -> bool {
-        let rate = |release, from| {
-            let instances = self.instances.keys().filter(|(_, it)| *it == release);
+        let rate = |deployment, from| {
+            let instances = self.instances.keys().filter(|(_, it)| *it == deployment);
             let served = instances
                 .flat_map(|it| self.seconds(*it, from))
                 .map(|(_, it)| Symptom::Refused.as_failures(it).served);
@@ -161,19 +164,19 @@ impl RequestHistory {
                 .fold((0_u64, 0_u64), |(sum, seconds), it| (sum.saturating_add(it), seconds + 1));
             sum as f64 / seconds.max(1) as f64
         };
-        2.0 * rate(release, from) < rate(previous, 0)
+        2.0 * rate(deployment, from) < rate(previous, 0)
     }
 
     /// Returns a copy in which requests with `symptom` count as failures. Each instance of
-    /// `release` is included only after its warm-up, which starts at the second `from` at the
+    /// `deployment` is included only after its warm-up, which starts at the second `from` at the
     /// earliest.
     pub fn with_symptom_as_failure(
         &self,
         symptom: Symptom,
-        (release, from): (ReleaseId, Second),
+        (deployment, from): (Deployment, Second),
     ) -> Self {
-        let series = |instance: &(NodeId, ReleaseId)| {
-            let is_new = instance.1 == release;
+        let series = |instance: &(NodeId, Deployment)| {
+            let is_new = instance.1 == deployment;
             let first_second =
                 if is_new { self.warmup_end(*instance, from, symptom.warmup_seconds()) } else { 0 };
             let seconds = self.seconds(*instance, first_second);
@@ -182,15 +185,15 @@ impl RequestHistory {
         Self { instances: self.instances.keys().map(series).collect_map(), ..Self::default() }
     }
 
-    /// Sums the requests of `release` from the second `from` on. It skips the first `warmup`
+    /// Sums the requests of `deployment` from the second `from` on. It skips the first `warmup`
     /// seconds that each instance has had since `start_second`.
     pub fn total_after_warmup(
         &self,
-        (release, start_second): (ReleaseId, Second),
+        (deployment, start_second): (Deployment, Second),
         warmup: u64,
         from: Second,
     ) -> RequestCount {
-        let instances = self.instances.keys().filter(|(_, it)| *it == release);
+        let instances = self.instances.keys().filter(|(_, it)| *it == deployment);
         let seconds = |instance: &_| {
             self.seconds(*instance, self.warmup_end(*instance, start_second, warmup).max(from))
         };
@@ -199,7 +202,7 @@ impl RequestHistory {
 
     pub fn warmup_end(
         &self,
-        instance: (NodeId, ReleaseId),
+        instance: (NodeId, Deployment),
         start_second: Second,
         warmup: u64,
     ) -> Second {
@@ -208,27 +211,16 @@ impl RequestHistory {
             .map_or(start_second, |(first, _)| first + warmup)
     }
 
-    /// Returns the last second in which a balancer was seen to use `release`.
-    pub fn last_second(&self, release: ReleaseId) -> Option<Second> {
-        let release_series = self.instances.iter().filter(|((_, it), _)| *it == release);
-        release_series.filter_map(|(_, series)| Some(series.back()?.0)).max()
+    /// Returns the last second in which a balancer was seen to use `deployment`.
+    pub fn last_second(&self, deployment: Deployment) -> Option<Second> {
+        let deployment_series = self.instances.iter().filter(|((_, it), _)| *it == deployment);
+        deployment_series.filter_map(|(_, series)| Some(series.back()?.0)).max()
     }
 
-    /// Relabels the requests of `replacement` as requests of `release`, and forgets the earlier
-    /// requests of `release`. Does nothing if `replacement` has no requests.
-    pub fn replace_release(&mut self, release: ReleaseId, replacement: ReleaseId) {
-        if replacement == release || self.last_second(replacement).is_none() {
-            return;
-        }
-        self.routes.rename(release, REPLACED_SETTINGS);
-        self.routes.rename(replacement, release);
-        let kept_instances =
-            core::mem::take(&mut self.instances).into_iter().filter(|((_, it), _)| *it != release);
-        self.instances = kept_instances
-            .map(|((node, counted_as), series)| {
-                ((node, if counted_as == replacement { release } else { counted_as }), series)
-            })
-            .collect_map();
+    /// Notes the revision that is in force.
+    pub fn track_revision(&mut self, in_force: RevisionId) {
+        let last_revision = self.revision.replace(in_force).filter(|it| *it != in_force);
+        self.replaced_revision = last_revision.or(self.replaced_revision);
     }
 
     pub fn prune(&mut self, now: Second) {
@@ -243,9 +235,9 @@ impl RequestHistory {
 
     /// Returns a copy with only the chosen instances.
     #[must_use]
-    pub fn filtered(&self, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Self {
+    pub fn filtered(&self, is_chosen: impl Fn(NodeId, Deployment) -> bool) -> Self {
         let chosen_instances =
-            self.instances.iter().filter(|((node, release), _)| is_chosen(*node, *release));
+            self.instances.iter().filter(|((node, deployment), _)| is_chosen(*node, *deployment));
         Self {
             instances: chosen_instances.map(|(key, it)| (*key, it.clone())).collect_map(),
             ..Self::default()
@@ -266,7 +258,7 @@ impl RequestHistory {
     pub fn totals(
         &self,
         from: Second,
-    ) -> impl Iterator<Item = ((NodeId, ReleaseId), RequestCount)> {
+    ) -> impl Iterator<Item = ((NodeId, Deployment), RequestCount)> {
         self.instances.keys().map(move |instance| {
             (*instance, self.seconds(*instance, from).map(|(_, count)| count).sum())
         })
@@ -275,7 +267,7 @@ impl RequestHistory {
     /// Returns the requests of one instance from the second `from` on.
     pub fn seconds(
         &self,
-        instance: (NodeId, ReleaseId),
+        instance: (NodeId, Deployment),
         from: Second,
     ) -> impl Iterator<Item = (Second, RequestCount)> {
         let series = self.instances.get(&instance).into_iter();
@@ -290,10 +282,10 @@ impl RequestHistory {
     pub fn series(
         &self,
         from: Second,
-        is_chosen: impl Fn(NodeId, ReleaseId) -> bool,
+        is_chosen: impl Fn(NodeId, Deployment) -> bool,
     ) -> RequestSeries {
         let chosen_instances =
-            self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
+            self.instances.keys().filter(|(node, deployment)| is_chosen(*node, *deployment));
         let mut combined_series = RequestSeries::new();
         for (second, count) in chosen_instances.flat_map(|it| self.seconds(*it, from)) {
             *combined_series.entry(second).or_default() += count;

@@ -1,8 +1,8 @@
 //! Tests whether a task of a rollout, such as a migration, has broken the previous release.
 //!
-//! Two things must hold. The previous release has begun to fail on all of its servers since the task,
-//! which rules out a single bad server. And the new release serves what it fails, which rules out an
-//! outage.
+//! Two things must hold. The previous release has begun to fail on all of its servers since the
+//! task, which rules out a single bad server. And the new release serves what it fails, which rules
+//! out an outage.
 
 use super::comparison::{ReleaseComparison, paired_periods, to_periods};
 use super::history::Second;
@@ -22,9 +22,9 @@ impl ReleaseComparison<'_> {
     /// Returns the requests of the previous release since the second `task_second`, if the task has
     /// broken it.
     pub fn broken_previous(self, task_second: Second) -> Option<RequestCount> {
-        let Self { history, release, previous, .. } = self;
+        let Self { history, candidate, previous, .. } = self;
         let old_series = history.series(task_second, |_, it| it == previous);
-        let new_series = history.series(self.from_second, |_, it| it == release);
+        let new_series = history.series(self.from_second, |_, it| it == candidate);
         let old_total: RequestCount = old_series.values().copied().sum();
         let is_suspect = |periods: &[_], baseline| {
             let assessment = assess(periods, baseline);
@@ -44,13 +44,13 @@ impl ReleaseComparison<'_> {
         let fails_a_route = || {
             let routes = RouteComparison {
                 history,
-                release: previous,
+                candidate: previous,
                 previous: None,
                 from_second: task_second,
             };
             let broken_route = routes.worst(|broken| {
                 broken.assessment.certainty >= Certainty::Suspect
-                    && history.routes.is_served_since(&broken.route, release, task_second)
+                    && history.routes.is_served_since(&broken.route, candidate, task_second)
             });
             broken_route.is_some()
         };
@@ -77,7 +77,7 @@ impl ReleaseComparison<'_> {
     /// Compares the release with the time before the rollout, as a broken previous release is no
     /// measure. Returns whether it is clearly worse, and whether it had enough requests to tell.
     pub fn compare_with_time_before(self) -> (bool, bool) {
-        let series = self.history.series(self.from_second, |_, it| it == self.release);
+        let series = self.history.series(self.from_second, |_, it| it == self.candidate);
         let (periods, baseline) =
             (to_periods(series.into_values()), ComparisonBaseline::Earlier(self.requests_before));
         (

@@ -10,12 +10,13 @@ use super::comparison::{ComparisonResult, ReleaseComparison};
 use super::history::{CounterId, RequestHistory, RequestObservation};
 use super::hold::{HoldStatus, HoldTimers};
 use super::sequential_test::Certainty;
+use crate::Deployment;
 use crate::request_counts::{Details, RequestCount};
-use baton_base::id::{LogIndex, NodeId, ReleaseId, RolloutId};
+use baton_base::id::{LogIndex, NodeId, ReleaseId, RevisionId, RolloutId};
 use baton_base::slot::Slot;
 
-const OLD: ReleaseId = ReleaseId([1; 32]);
-const NEW: ReleaseId = ReleaseId([2; 32]);
+const OLD: Deployment = Deployment { release: ReleaseId([1; 32]), revision: RevisionId(1) };
+const NEW: Deployment = Deployment { release: ReleaseId([1; 32]), revision: RevisionId(2) };
 
 fn failed_of(failed: u64, total: u64) -> RequestCount {
     RequestCount::new(total - failed, failed)
@@ -23,7 +24,7 @@ fn failed_of(failed: u64, total: u64) -> RequestCount {
 
 /// Servers, their release, the seconds, and how many of each server's 1,000 requests fail in each
 /// second.
-type Stretch = (Range<u8>, ReleaseId, Range<u64>, u64);
+type Stretch = (Range<u8>, Deployment, Range<u64>, u64);
 
 fn compare(stretches: &[Stretch]) -> ComparisonResult {
     let mut history = RequestHistory::default();
@@ -36,7 +37,7 @@ fn compare(stretches: &[Stretch]) -> ComparisonResult {
     }
     ReleaseComparison {
         history: &history,
-        release: NEW,
+        candidate: NEW,
         previous: OLD,
         requests_before: failed_of(0, 100_000),
         from_second: 0,
@@ -71,7 +72,7 @@ fn client_errors_count_only_if_they_dominate_and_were_rare() {
         }
         ReleaseComparison {
             history: &history,
-            release: NEW,
+            candidate: NEW,
             previous: OLD,
             requests_before: refusing(old),
             from_second: 0,
@@ -101,7 +102,7 @@ fn compare_quiet_site(
     let (before, redirects_are_meant) = ((0..20).map(|_| old).sum(), false);
     ReleaseComparison {
         history: &history,
-        release: NEW,
+        candidate: NEW,
         previous: OLD,
         requests_before: before,
         from_second: 0,
@@ -189,7 +190,7 @@ fn scanner_on_the_first_server_causes_no_rollback() {
     }
     let compared = ReleaseComparison {
         history: &history,
-        release: NEW,
+        candidate: NEW,
         previous: OLD,
         requests_before: failed_of(0, 500),
         from_second: 0,
@@ -261,8 +262,12 @@ fn restarts_and_balancer_reloads_add_no_failures_to_either_release() {
     ];
     for (second, (release, sends, count)) in (0..).zip(readings) {
         let release = sends.then_some(release);
-        let observation =
-            RequestObservation { release, gets_requests: sends, count, ..Default::default() };
+        let observation = RequestObservation {
+            deployment: release,
+            gets_requests: sends,
+            count,
+            ..Default::default()
+        };
         history.observe(second, CounterId { watcher: node, node, slot: Slot::First }, observation);
     }
     assert_eq!(
@@ -278,6 +283,6 @@ fn a_rollout_of_a_day_keeps_every_request_in_a_bounded_timeline() {
     (0..86_400).for_each(|second| history.add(second, (NodeId([0; 32]), NEW), failed_of(1, 2)));
     history.prune(86_400);
     assert_eq!(history.timeline.total(NEW), failed_of(86_400, 172_800));
-    assert!((30..=60).contains(&history.timeline.releases[&NEW].len()));
+    assert!((30..=60).contains(&history.timeline.deployments[&NEW].len()));
     assert_eq!(history.series(0, |_, _| true).len(), 300);
 }

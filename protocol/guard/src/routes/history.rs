@@ -1,24 +1,26 @@
-//! Recent results of each route of a group, per release. A new leader starts with an empty history.
+//! Recent results of each route of a group, per deployment. A new leader starts with an empty
+//! history.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::judgment::{CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN};
 use super::streak::{Refusals, RequestTally, RouteRecord, RouteSample};
+use crate::Deployment;
 use crate::requests::history::{HISTORY_SECONDS, Second};
 use crate::routes::counts::{ROUTE_BYTES_MAX, RequestOutcome, RouteCount, RouteTable};
-use baton_base::id::{NodeId, ReleaseId};
+use baton_base::id::NodeId;
 
-/// Seconds after which a route without requests is forgotten. A release that is deployed in the
+/// Seconds after which a route without requests is forgotten. A deployment in the
 /// evening may get its first users in the morning.
 const ROUTE_RETENTION_SECONDS: u64 = 24 * 60 * 60;
 
-/// Maximum number of releases for which a route keeps records.
-const RELEASES_MAX: usize = 4;
+/// Maximum number of deployments for which a route keeps records.
+const DEPLOYMENTS_MAX: usize = 4;
 
 /// Successes that a route needs before it is judged.
 pub(super) const KNOWN_SUCCESSES_MIN: u32 = 2;
-/// Successes that a route needs before it is listed as not yet served by a release.
+/// Successes that a route needs before it is listed as not yet served by a deployment.
 const COMMON_SUCCESSES_MIN: u32 = 5;
 
 /// A message names at most this many routes: those with the most failures in the last
@@ -26,7 +28,7 @@ const COMMON_SUCCESSES_MIN: u32 = 5;
 const FAILING_MAX: usize = 3;
 const FAILING_SECONDS: u64 = 60;
 
-/// Route that a release no longer has.
+/// Route that a deployment no longer has.
 #[derive(Clone, Copy, Debug)]
 pub struct MissingRoute<'a> {
     pub route: &'a str,
@@ -37,9 +39,9 @@ pub struct MissingRoute<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoutePast {
-    /// This leader has seen no request of the release.
+    /// This leader has seen no request of the deployment.
     Unknown,
-    /// The release has had no success on the route, or more than a tenth of failures.
+    /// The deployment has had no success on the route, or more than a tenth of failures.
     NotServed,
     Served {
         count: u32,
@@ -48,7 +50,7 @@ pub enum RoutePast {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct RouteEntry(Vec<(ReleaseId, RouteRecord)>);
+pub(super) struct RouteEntry(Vec<(Deployment, RouteRecord)>);
 
 /// Routes of one group.
 #[derive(Debug, Default)]
@@ -59,7 +61,7 @@ pub struct RouteHistory {
 }
 
 impl RouteEntry {
-    /// Returns the requests with each release, up to its last success.
+    /// Returns the requests with each deployment, up to its last success.
     pub(super) fn while_working(&self) -> RequestTally {
         self.0
             .iter()
@@ -67,18 +69,18 @@ impl RouteEntry {
             .fold(RequestTally::default(), RequestTally::plus)
     }
 
-    pub(super) fn record_for(&self, release: ReleaseId) -> Option<&RouteRecord> {
+    pub(super) fn record_for(&self, deployment: Deployment) -> Option<&RouteRecord> {
         self.0
             .iter()
-            .find(|(record_release, _)| *record_release == release)
+            .find(|(record_deployment, _)| *record_deployment == deployment)
             .map(|(_, record)| record)
     }
 
-    /// Returns the requests on all other releases. A release that has never served the route is no
-    /// baseline, and is left out.
-    pub(super) fn total_of_other_releases(&self, release: ReleaseId) -> RequestTally {
-        let other_records = self.0.iter().filter(|(record_release, record)| {
-            *record_release != release && record.total.served > 0
+    /// Returns the requests on all other deployments. A deployment that has never served the route
+    /// is no baseline, and is left out.
+    pub(super) fn total_of_other_deployments(&self, deployment: Deployment) -> RequestTally {
+        let other_records = self.0.iter().filter(|(record_deployment, record)| {
+            *record_deployment != deployment && record.total.served > 0
         });
         other_records
             .map(|(_, record)| record.total)
@@ -91,7 +93,7 @@ impl RouteHistory {
     pub fn add(
         &mut self,
         now: Second,
-        (node, release): (NodeId, ReleaseId),
+        (node, deployment): (NodeId, Deployment),
         route_count: &RouteCount,
     ) {
         let tally = match route_count.outcome {
@@ -116,7 +118,8 @@ impl RouteHistory {
             let sum = self.known_route_totals.entry((now, node)).or_default();
             *sum = sum.plus(tally);
         }
-        let position = records.iter().position(|(record_release, _)| *record_release == release);
+        let position =
+            records.iter().position(|(record_deployment, _)| *record_deployment == deployment);
         let mut record = position.map(|at| records.remove(at).1).unwrap_or_default();
         match route_count.outcome {
             RequestOutcome::Error(status @ ..500) => {
@@ -131,26 +134,13 @@ impl RouteHistory {
                 });
             }
         }
-        records.drain(..records.len().saturating_sub(RELEASES_MAX - 1));
-        records.push((release, record));
+        records.drain(..records.len().saturating_sub(DEPLOYMENTS_MAX - 1));
+        records.push((deployment, record));
     }
 
-    /// Whether any release has served a route lately.
+    /// Whether any deployment has served a route lately.
     pub fn has_worked(&self, route: &str) -> bool {
         self.routes.uses(route) > 0
-    }
-
-    /// Moves the records of the release `from` to the release `to`, and drops the earlier records
-    /// of `to`.
-    pub fn rename(&mut self, from: ReleaseId, to: ReleaseId) {
-        self.routes.retain(|RouteEntry(records)| {
-            records.retain(|(record_release, _)| *record_release != to);
-            records
-                .iter_mut()
-                .filter(|(record_release, _)| *record_release == from)
-                .for_each(|(record_release, _)| *record_release = to);
-            true
-        });
     }
 
     pub fn prune(&mut self, now: Second) {
@@ -163,11 +153,11 @@ impl RouteHistory {
         });
     }
 
-    /// Returns the common routes that `release` has not served, the most important first.
-    pub fn unserved(&self, release: ReleaseId) -> Vec<&str> {
+    /// Returns the common routes that `deployment` has not served, the most important first.
+    pub fn unserved(&self, deployment: Deployment) -> Vec<&str> {
         let is_unserved = |route: &RouteEntry| {
-            route.total_of_other_releases(release).served >= COMMON_SUCCESSES_MIN
-                && route.record_for(release).is_none_or(|record| record.total.served == 0)
+            route.total_of_other_deployments(deployment).served >= COMMON_SUCCESSES_MIN
+                && route.record_for(deployment).is_none_or(|record| record.total.served == 0)
         };
         let mut names = Vec::from_iter(
             self.routes.iter().filter(|(_, route)| is_unserved(route)).map(|(name, _)| name),
@@ -176,12 +166,12 @@ impl RouteHistory {
         names
     }
 
-    /// Returns the routes that other releases have always served, and that `release` only answers with
-    /// 404 or 405.
-    pub fn missing(&self, release: ReleaseId) -> impl Iterator<Item = MissingRoute<'_>> {
+    /// Returns the routes that other deployments have always served, and that `deployment` only
+    /// answers with 404 or 405.
+    pub fn missing(&self, deployment: Deployment) -> impl Iterator<Item = MissingRoute<'_>> {
         self.routes.iter().filter_map(move |(route, entry)| {
-            let refusals = entry.record_for(release).filter(|it| it.total.served == 0)?.refusals;
-            let served = entry.total_of_other_releases(release).served;
+            let refusals = entry.record_for(deployment).filter(|it| it.total.served == 0)?.refusals;
+            let served = entry.total_of_other_deployments(deployment).served;
             let serving_records = entry.0.iter().filter(|(_, record)| record.total.served > 0);
             let was_refused =
                 serving_records.into_iter().any(|(_, it)| it.refusals.count > it.total.served / 20);
@@ -197,15 +187,15 @@ impl RouteHistory {
         })
     }
 
-    /// Whether `release` serves a route, and has done so from the second `from` on.
-    pub fn is_served_since(&self, route: &str, release: ReleaseId, from: Second) -> bool {
-        let tally = self.record(route, release).map(|it| it.tally_since(from));
+    /// Whether `deployment` serves a route, and has done so from the second `from` on.
+    pub fn is_served_since(&self, route: &str, deployment: Deployment, from: Second) -> bool {
+        let tally = self.record(route, deployment).map(|it| it.tally_since(from));
         tally.is_some_and(|it| it.served > 0 && it.failed == 0)
     }
 
-    /// Returns how `release` has done on a route, up to its last success there.
-    pub fn past_of(&self, route: &str, release: ReleaseId) -> RoutePast {
-        match self.record(route, release) {
+    /// Returns how `deployment` has done on a route, up to its last success there.
+    pub fn past_of(&self, route: &str, deployment: Deployment) -> RoutePast {
+        match self.record(route, deployment) {
             Some(record)
                 if record.while_working.served > 0
                     && record.while_working.failure_rate() <= 0.1 =>
@@ -215,29 +205,29 @@ impl RouteHistory {
                     has_failed_since: record.streak(0).nth(1).is_some(),
                 }
             }
-            _ if self.routes.iter().any(|(_, it)| it.record_for(release).is_some()) => {
+            _ if self.routes.iter().any(|(_, it)| it.record_for(deployment).is_some()) => {
                 RoutePast::NotServed
             }
             _ => RoutePast::Unknown,
         }
     }
 
-    fn record(&self, route: &str, release: ReleaseId) -> Option<&RouteRecord> {
-        self.routes.get(route)?.record_for(release)
+    fn record(&self, route: &str, deployment: Deployment) -> Option<&RouteRecord> {
+        self.routes.get(route)?.record_for(deployment)
     }
 
-    /// Returns a message suffix such as ". Most often: POST /cart, GET /" for `release`, or for all
-    /// releases. It is empty if no route has failed recently.
-    pub fn describe_most_failing(&self, now: Second, release: Option<ReleaseId>) -> String {
-        let names = self.most_failing(now, release);
+    /// Returns a message suffix such as ". Most often: POST /cart, GET /" for `deployment`, or for
+    /// all deployments. It is empty if no route has failed recently.
+    pub fn describe_most_failing(&self, now: Second, deployment: Option<Deployment>) -> String {
+        let names = self.most_failing(now, deployment);
         if names.is_empty() { String::new() } else { format!(". Most often: {}", names.join(", ")) }
     }
 
     /// Returns the few routes with the most failures in the last minute, the worst first.
-    pub fn most_failing(&self, now: Second, release: Option<ReleaseId>) -> Vec<&str> {
+    pub fn most_failing(&self, now: Second, deployment: Option<Deployment>) -> Vec<&str> {
         let failures = |RouteEntry(records): &RouteEntry| {
-            let matching_records = records.iter().filter(|(record_release, _)| {
-                release.is_none_or(|wanted| wanted == *record_release)
+            let matching_records = records.iter().filter(|(record_deployment, _)| {
+                deployment.is_none_or(|wanted| wanted == *record_deployment)
             });
             matching_records
                 .map(|(_, record)| record.tally_since(now.saturating_sub(FAILING_SECONDS)))

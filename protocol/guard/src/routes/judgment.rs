@@ -5,10 +5,11 @@
 
 use super::history::{KNOWN_SUCCESSES_MIN, RouteEntry, RouteHistory};
 use super::streak::{RequestTally, RouteRecord, RouteSample};
+use crate::Deployment;
 use crate::requests::history::{RequestHistory, Second};
 use crate::requests::sequential_test::Certainty;
 use crate::requests::symptom::Symptom;
-use baton_base::id::{NodeId, ReleaseId};
+use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 
 /// Highest probabilities at which a streak counts as doubtful, suspect and certain.
@@ -59,10 +60,10 @@ pub struct BrokenRoute {
 #[derive(Clone, Copy, Debug)]
 pub struct RouteComparison<'a> {
     pub history: &'a RequestHistory,
-    /// Release that is judged.
-    pub release: ReleaseId,
-    /// Release that it replaces; `None` asks whether a route is broken, whatever the cause.
-    pub previous: Option<ReleaseId>,
+    /// Deployment that is judged.
+    pub candidate: Deployment,
+    /// Deployment that it replaces; `None` asks whether a route is broken, whatever the cause.
+    pub previous: Option<Deployment>,
     /// First second that counts.
     pub from_second: Second,
 }
@@ -128,7 +129,7 @@ impl RouteComparison<'_> {
         let routes =
             || self.history.routes.routes.iter().filter(|_| !mutant::active(Mutant::RoutesIgnored));
         routes().find(|(_, route)| {
-            route.record_for(self.release).is_some_and(|record| record.is_failing())
+            route.record_for(self.candidate).is_some_and(|record| record.is_failing())
         })?;
         // Among many routes that fail now and then, one will have a streak.
         let flaky_count = routes().filter(|(_, route)| self.past_tally(route).failed > 0).count();
@@ -141,7 +142,7 @@ impl RouteComparison<'_> {
 
     fn past_tally(self, route: &RouteEntry) -> RequestTally {
         if self.previous.is_some() {
-            route.total_of_other_releases(self.release)
+            route.total_of_other_deployments(self.candidate)
         } else {
             route.while_working()
         }
@@ -149,7 +150,7 @@ impl RouteComparison<'_> {
 
     fn judge(self, name: &str, route: &RouteEntry, candidates: f64) -> Option<BrokenRoute> {
         let (record, past_requests) = (
-            route.record_for(self.release).filter(|candidate| candidate.is_failing())?,
+            route.record_for(self.candidate).filter(|it| it.is_failing())?,
             self.past_tally(route),
         );
         let considers_old_release = !mutant::active(Mutant::SharedRouteBlamed);
@@ -186,7 +187,7 @@ impl RouteComparison<'_> {
         let is_warm = |sample: &RouteSample| {
             sample.at
                 >= self.history.warmup_end(
-                    (sample.node, self.release),
+                    (sample.node, self.candidate),
                     self.from_second,
                     Symptom::Unanswered.warmup_seconds(),
                 )

@@ -1,13 +1,17 @@
 //! Tests of route judgments on two servers, of which the second gets a new release after a minute.
 
 use super::judgment::RouteComparison;
+use crate::Deployment;
 use crate::request_counts::RequestCount;
 use crate::requests::history::RequestHistory;
 use crate::requests::sequential_test::Certainty::{self, Alike, Doubtful, Suspect, Worse};
 use crate::routes::counts::{RequestOutcome, RouteCount};
-use baton_base::id::{NodeId, ReleaseId};
+use baton_base::id::{NodeId, ReleaseId, RevisionId};
 
-const RELEASES: [ReleaseId; 2] = [ReleaseId([1; 32]), ReleaseId([2; 32])];
+const RELEASES: [Deployment; 2] = [
+    Deployment { release: ReleaseId([1; 32]), revision: RevisionId(1) },
+    Deployment { release: ReleaseId([1; 32]), revision: RevisionId(2) },
+];
 
 /// Simulates one request per second for a route, beside ten requests that succeed. Each letter is
 /// the outcome on the new release: `S` served, `F` failed, `R` refused, `H` hung. Lowercase letters
@@ -45,7 +49,7 @@ fn certainty_after(before: &str, outcomes: &str) -> Certainty {
     let comparison = RouteComparison {
         history: &simulate(before, outcomes),
         previous: Some(RELEASES[0]),
-        release: RELEASES[1],
+        candidate: RELEASES[1],
         from_second: 60,
     };
     comparison.worst(|_| true).map_or(Alike, |broken| broken.assessment.certainty)
@@ -92,7 +96,8 @@ fn common_routes_are_listed_until_the_release_serves_them() {
 #[test]
 fn a_route_stays_broken_however_long_both_releases_have_failed_it() {
     let history = &simulate("ssssssssssssssssssss", &"fF".repeat(500));
-    let broken = RouteComparison { history, previous: None, release: RELEASES[1], from_second: 0 }
-        .worst(|_| true);
+    let broken =
+        RouteComparison { history, previous: None, candidate: RELEASES[1], from_second: 0 }
+            .worst(|_| true);
     assert_eq!(broken.map(|broken| broken.assessment.certainty), Some(Worse));
 }

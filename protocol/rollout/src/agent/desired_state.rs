@@ -7,17 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::controller::{Assignment, HeldPermit, VariableAccess};
-use crate::agent::gates::GatedStages;
 use crate::agent::maintenance::HeldMaintenance;
-use crate::agent::retention::ReleaseHistory;
 use crate::agent::task::HeldTask;
 use crate::agent::worker_limits::{WorkerLimits, WorkerLimitsByGroup};
 use crate::cluster::ClusterState;
+use crate::cluster::gate::GatedStages;
 use crate::cluster::group::{Group, GroupMember, MemberState};
 use crate::cluster::job::{OpenRun, RunId};
 use crate::cluster::maintenance::Maintenance;
 use crate::cluster::permit::{Permit, RolloutStep};
 use crate::cluster::policy::Policy;
+use crate::cluster::prefetch::ReleaseHistory;
 use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};

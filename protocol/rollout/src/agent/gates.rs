@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::gate::GatedStage;
+use crate::cluster::gate::{GatedStage, GatedStages};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, Round};
 use baton_base::limits::REASON_BYTES_MAX;
@@ -75,9 +75,6 @@ pub struct GateReading {
 
 /// Readings of each gate that a node can measure, by the group whose rollout waits.
 pub type GateReadings = BTreeMap<GateName, BTreeMap<GroupName, GateReading>>;
-
-/// For each group whose rollout waits for gates: the stage and its gates.
-pub type GatedStages = BTreeMap<GroupName, (GatedStage, Vec<GateName>)>;
 
 /// Measurements of this node.
 #[derive(Debug)]

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::agent::config_warning::BalancerConfigWarning;
 use crate::agent::gates::GateReadings;
 use crate::agent::worker_limits::WorkerLimitsByGroup;
+use crate::cluster::group::Group;
+use crate::cluster::health::CrashReport;
 use crate::cluster::suspension::ClosureReport;
 use crate::legacy_text;
 use baton_base::codec::{self, Field};
@@ -18,6 +20,7 @@ use baton_base::id::{
     GroupName, Incarnation, NodeId, PermitId, ReleaseId, RevisionId, RolloutId, Round, VoterId,
 };
 use baton_base::slot::Slot;
+use baton_guard::Deployment;
 use baton_traffic::balancer::reading::{BalancerReading, BalancerStatus};
 use baton_traffic::visit::real_site::SiteVisitResult;
 use baton_traffic::visit::{BalancerSite, VisitReport};
@@ -237,7 +240,8 @@ pub struct FilesReport {
     /// The first few paths of `persist`, databases first.
     #[serde(rename = "persist")]
     pub persist_paths: Vec<String>,
-    /// Whether the group's directory has room for the release being rolled out, if that needs a check.
+    /// Whether the group's directory has room for the release being rolled out, if that needs a
+    /// check.
     #[serde(with = "Field::<7>")]
     pub room: Option<(ReleaseId, Result<(), String>)>,
 }
@@ -255,18 +259,12 @@ pub enum FailureExtent {
     Wholly,
 }
 
-/// Unexpected exits of a service's processes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CrashReport {
-    /// Number of the crashes.
-    pub count: u32,
-    /// Release of the last one.
-    pub release: ReleaseId,
-    /// Cause of the last one, with the last lines of output.
-    pub reason: String,
-}
-
 impl ServiceReport {
+    /// Returns the deployment of the main instance.
+    pub fn deployment(&self, group: &Group) -> Option<Deployment> {
+        Some(group.deployment_on_server(self.release?, self.settings.revision))
+    }
+
     /// Returns the status of a service with one instance.
     pub fn new(release: Option<ReleaseId>, condition: ServiceCondition) -> Self {
         Self {

@@ -7,56 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::group::Group;
-use crate::cluster::rollout::{Rollout, RolloutPhase};
-use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
+use crate::cluster::prefetch::ReleaseHistory;
+use baton_base::id::{GroupName, ReleaseId, ServiceName};
 use baton_release::header::Header;
 
 /// Maximum number of releases per service that are fetched or kept before they are rolled out,
 /// besides those that were seeded ahead.
 const PREFETCH_MAX: usize = 3;
-
-/// Releases that one group has had, according to the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReleaseHistory {
-    /// Service whose releases the group runs.
-    pub service: ServiceName,
-    /// Highest sequence that a rollout completed. No older release can be rolled out for the first
-    /// time.
-    pub sequence: Option<Sequence>,
-    /// Releases that wait for their rollouts, whatever their sequence. The oldest is first.
-    pub seeded_ahead: Vec<ReleaseId>,
-    /// Releases that the group keeps for a rollback, newest first.
-    pub rollback_targets: Vec<ReleaseId>,
-    /// Releases whose rollouts were rolled back.
-    pub failed: BTreeSet<ReleaseId>,
-}
-
-impl ReleaseHistory {
-    /// `kept_count` includes the current release.
-    pub fn for_group(group: &Group, service: ServiceName, kept_count: u8) -> Self {
-        let is_rolled_back =
-            |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::RolledBack { .. });
-        let failed = group.rollouts.iter().filter(is_rolled_back).map(|rollout| rollout.release);
-        Self {
-            service,
-            sequence: group.sequence,
-            seeded_ahead: group.seeded_ahead.clone(),
-            rollback_targets: group
-                .rollback_candidates()
-                .take(usize::from(kept_count) - 1)
-                .collect(),
-            failed: failed.collect_set(),
-        }
-    }
-
-    /// Whether this release can still be rolled out to the group for the first time.
-    pub fn can_roll_out(&self, header: &Header) -> bool {
-        self.service == header.service
-            && self.sequence.is_none_or(|last_sequence| header.sequence > last_sequence)
-    }
-}
 
 /// Whether a node whose groups have these histories fetches a release before any rollout needs it.
 pub fn should_prefetch(histories: &BTreeMap<GroupName, ReleaseHistory>, header: &Header) -> bool {

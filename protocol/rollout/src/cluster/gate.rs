@@ -1,8 +1,9 @@
 //! Gates: checks that a release must pass before its rollout goes on to the next stage.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::agent::gates::GatedStages;
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use baton_base::collect::CollectTree as _;
@@ -29,6 +30,9 @@ impl Group {
         if is_proven { &[] } else { &self.policy.gates }
     }
 }
+
+/// For each group whose rollout waits for gates: the stage and its gates.
+pub type GatedStages = BTreeMap<GroupName, (GatedStage, Vec<GateName>)>;
 
 impl ClusterState {
     /// Returns whether all servers of the current stage run the release, and others are left for

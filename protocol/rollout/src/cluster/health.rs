@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::report::CrashReport;
 use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
@@ -115,6 +114,17 @@ pub struct CrashLoop<'a> {
     pub servers: BTreeSet<NodeId>,
     /// The most recent crash.
     pub last: &'a Crash,
+}
+
+/// Unexpected exits of a service's processes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashReport {
+    /// Number of the crashes.
+    pub count: u32,
+    /// Release of the last one.
+    pub release: ReleaseId,
+    /// Cause of the last one, with the last lines of output.
+    pub reason: String,
 }
 
 impl GroupHealth {

@@ -1,13 +1,16 @@
 //! Which releases a group fetches before any rollout needs them, and how many it keeps afterwards.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::agent::retention::ReleaseHistory;
 use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::release::RegisteredRelease;
-use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, ReleaseId, Sequence, ServiceName};
 use baton_base::level::Level;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Scope;
@@ -33,14 +36,55 @@ pub struct ReleaseCommand {
     pub person: String,
 }
 
+/// Releases that one group has had, according to the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReleaseHistory {
+    /// Service whose releases the group runs.
+    pub service: ServiceName,
+    /// Highest sequence that a rollout completed. No older release can be rolled out for the first
+    /// time.
+    pub sequence: Option<Sequence>,
+    /// Releases that wait for their rollouts, whatever their sequence. The oldest is first.
+    pub seeded_ahead: Vec<ReleaseId>,
+    /// Releases that the group keeps for a rollback, newest first.
+    pub rollback_targets: Vec<ReleaseId>,
+    /// Releases whose rollouts were rolled back.
+    pub failed: BTreeSet<ReleaseId>,
+}
+
+impl ReleaseHistory {
+    /// `kept_count` includes the current release.
+    pub fn for_group(group: &Group, service: ServiceName, kept_count: u8) -> Self {
+        let is_rolled_back =
+            |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::RolledBack { .. });
+        let failed = group.rollouts.iter().filter(is_rolled_back).map(|rollout| rollout.release);
+        Self {
+            service,
+            sequence: group.sequence,
+            seeded_ahead: group.seeded_ahead.clone(),
+            rollback_targets: group
+                .rollback_candidates()
+                .take(usize::from(kept_count) - 1)
+                .collect(),
+            failed: failed.collect_set(),
+        }
+    }
+
+    /// Whether this release can still be rolled out to the group for the first time.
+    pub fn can_roll_out(&self, header: &Header) -> bool {
+        self.service == header.service
+            && self.sequence.is_none_or(|last_sequence| header.sequence > last_sequence)
+    }
+}
+
 impl ClusterState {
     /// Returns the release that was last seeded for a group that has no service yet.
     pub fn seeded_release(&self, group: &Group) -> Option<&RegisteredRelease> {
         self.releases.get(&group.seeded_release.filter(|_| group.service.is_none())?)
     }
 
-    /// Returns the service whose releases the members of a group fetch. Until its first rollout, that
-    /// is the service that was seeded for it, or else the service of its own name.
+    /// Returns the service whose releases the members of a group fetch. Until its first rollout,
+    /// that is the service that was seeded for it, or else the service of its own name.
     pub fn expected_service(&self, name: &GroupName) -> Option<ServiceName> {
         let group = self.groups.get(name);
         let seeded_service = || Some(self.seeded_release(group?)?.header.service.clone());
@@ -113,7 +157,8 @@ impl ClusterState {
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
-    /// Takes a release from a group. The mesh forgets it, unless another group has had it or awaits it.
+    /// Takes a release from a group. The mesh forgets it, unless another group has had it or awaits
+    /// it.
     pub(super) fn remove_release(
         &mut self,
         ReleaseCommand { group: name, release, .. }: &ReleaseCommand,

@@ -1,15 +1,16 @@
 //! Finds the cause of an alarm, from which its fix follows.
 //!
-//! A change is the cause only if it has never done well where it fails now, and what it has replaced
-//! has. That a deployment came first is not enough: a database can fail at any time.
+//! A change is the cause only if it has never done well where it fails now, and what it has
+//! replaced has. That a deployment came first is not enough: a database can fail at any time.
 
 use super::alarms::AlarmCheck;
 use crate::cluster::health::{AlarmCause, AlarmKind, BLAME_WINDOW_SECS};
 use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
+use baton_guard::Deployment;
 use baton_guard::request_counts::RequestCount;
-use baton_guard::requests::history::{HISTORY_SECONDS, REPLACED_SETTINGS, second};
+use baton_guard::requests::history::{HISTORY_SECONDS, second};
 use baton_guard::requests::sequential_test::is_material_difference;
 use baton_guard::routes::history::RoutePast;
 
@@ -32,7 +33,7 @@ pub(super) struct AlarmEvidence {
     pub(super) message: String,
     /// Only server that fails, of several with the same release.
     pub(super) server: Option<NodeId>,
-    /// Release that fails most, if that need not be the group's.
+    /// Release that crashes.
     pub(super) release: Option<ReleaseId>,
     /// Route that fails most.
     pub(super) route: Option<String>,
@@ -86,17 +87,19 @@ impl AlarmCheck<'_> {
 
     /// Compares the two releases that a rollout has in service.
     fn cause_during(self, rollout: &Rollout, evidence: &AlarmEvidence) -> AlarmCause {
-        let Some(previous) = rollout.previous else { return AlarmCause::AllReleases };
-        let recent = |release| {
+        let Some(previous) = self.reports.baseline(self.group, rollout) else {
+            return AlarmCause::AllReleases;
+        };
+        let recent = |deployment| {
             let from = second(self.now).saturating_sub(RECENT_SECONDS);
             let history = self.reports.requests(self.name);
             history.map_or_else(RequestCount::default, |it| {
-                it.total_after_warmup((release, 0), 0, from)
+                it.total_after_warmup((deployment, 0), 0, from)
             })
         };
         let is_new_release_worse = match evidence.kind {
             AlarmKind::CrashLoop => evidence.release == Some(rollout.release),
-            _ => is_material_difference(recent(rollout.error_guard_id()), recent(previous)),
+            _ => is_material_difference(recent(self.group.candidate(rollout)), recent(previous)),
         };
         match is_new_release_worse && self.has_previous_served_well(rollout, evidence) {
             true => AlarmCause::Deployment,
@@ -126,16 +129,17 @@ impl AlarmCheck<'_> {
         }
     }
 
-    fn route_past(self, evidence: &AlarmEvidence, release: ReleaseId) -> RoutePast {
+    fn route_past(self, evidence: &AlarmEvidence, deployment: Deployment) -> RoutePast {
         let history = self.reports.requests(self.name).zip(evidence.route.as_ref());
-        history
-            .map_or(RoutePast::Unknown, |(history, route)| history.routes.past_of(route, release))
+        history.map_or(RoutePast::Unknown, |(history, route)| {
+            history.routes.past_of(route, deployment)
+        })
     }
 
-    /// Whether what a change has brought did well before the failures began. A crash needs no outside
-    /// cause, however late it comes.
+    /// Whether what a change has brought did well before the failures began. A crash needs no
+    /// outside cause, however late it comes.
     fn has_release_served_well(self, change: &Rollout, evidence: &AlarmEvidence) -> bool {
-        match self.route_past(evidence, change.release) {
+        match self.route_past(evidence, self.group.candidate(change)) {
             _ if evidence.kind == AlarmKind::CrashLoop => false,
             // After a rollback, the record includes the release's earlier time in service.
             _ if self.group.is_rollback(change) && !change.is_restart => {
@@ -161,7 +165,7 @@ impl AlarmCheck<'_> {
         let age = self.wall_time.0.saturating_sub(ended_at.0).min(HISTORY_SECONDS);
         let since = |seconds_ago: u64| {
             history.total_after_warmup(
-                (release, 0),
+                (self.group.deployment(release), 0),
                 0,
                 second(self.now).saturating_sub(seconds_ago),
             )
@@ -174,16 +178,14 @@ impl AlarmCheck<'_> {
     }
 
     fn has_previous_served_well(self, change: &Rollout, evidence: &AlarmEvidence) -> bool {
-        let Some(previous) = change.previous else { return false };
+        let Some(previous) = self.reports.baseline(self.group, change) else { return false };
         let is_settings_only = change.is_settings_only();
         let has_crashed = self
             .group
             .health
-            .crashes_of(previous, LogIndex::default())
+            .crashes_of(previous.release, LogIndex::default())
             .any(|crash| !is_settings_only || crash.index < change.id.0);
-        let counted_as =
-            if is_settings_only && change.phase.is_over() { REPLACED_SETTINGS } else { previous };
-        let has_served = match self.route_past(evidence, counted_as) {
+        let has_served = match self.route_past(evidence, previous) {
             RoutePast::Served { has_failed_since, .. } => !has_failed_since,
             RoutePast::NotServed => false,
             RoutePast::Unknown => change.observations.error_record.is_none_or(|record| {

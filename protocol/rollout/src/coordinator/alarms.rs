@@ -15,13 +15,14 @@ use crate::cluster::health::{
 };
 use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
+use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::{Instant, UnixTime};
+use baton_guard::Deployment;
 use baton_guard::request_counts::RequestCount;
 use baton_guard::requests::comparison::to_periods;
-use baton_guard::requests::history::{REPLACED_SETTINGS, RequestHistory, second};
+use baton_guard::requests::history::{RequestHistory, second};
 use baton_guard::requests::sequential_test::{Assessment, Certainty, ComparisonBaseline, assess};
 use baton_guard::requests::symptom::Symptom;
 use baton_guard::routes::history::MissingRoute;
@@ -54,7 +55,7 @@ pub(super) struct AlarmCheck<'a> {
 impl AlarmCheck<'_> {
     /// Returns the health of the service if it differs from the health in the log.
     pub(super) fn health_update(self) -> Option<HealthRecord> {
-        let (health, mut crashes, mut running_releases) =
+        let (health, mut crashes, mut running) =
             (&self.group.health, BTreeMap::new(), BTreeMap::new());
         for (node, report) in
             self.reports.fresh_reports(self.now, self.cluster, self.group.members.keys().copied())
@@ -64,7 +65,7 @@ impl AlarmCheck<'_> {
             else {
                 continue;
             };
-            running_releases.extend(service.release.map(|release| (node, release)));
+            running.extend(service.deployment(self.group).map(|it| (node, it)));
             let new_crashes = service.crashes.as_ref().filter(|reported| {
                 health.unrecorded_crash_count(node, report.incarnation, reported) > 0
             });
@@ -74,7 +75,7 @@ impl AlarmCheck<'_> {
         }
         // A shared failure explains the errors, so they raise no alarm of their own.
         let request_alarm = self.shared_failure().or_else(|| {
-            let alarm = self.error_alarm(&running_releases).or_else(|| self.symptom_alarm())?;
+            let alarm = self.error_alarm(&running).or_else(|| self.symptom_alarm())?;
             let (routes, now) = (&self.reports.requests(self.name)?.routes, second(self.now));
             Some(AlarmEvidence {
                 message: alarm.message + &routes.describe_most_failing(now, None),
@@ -84,8 +85,7 @@ impl AlarmCheck<'_> {
         });
         let request_alarm =
             request_alarm.or_else(|| self.broken_route()).or_else(|| self.missing_route());
-        let found =
-            Vec::from_iter(request_alarm.into_iter().chain(self.crash_loop(&running_releases)));
+        let found = Vec::from_iter(request_alarm.into_iter().chain(self.crash_loop(&running)));
         let causes = found.iter().map(|it| (it.kind, self.cause(it))).collect_map();
         let alarms = found.into_iter().map(|it| (it.kind, it.message)).collect_map();
         // A cause is corrected only now and then, so that one which wavers cannot fill the log.
@@ -107,7 +107,7 @@ impl AlarmCheck<'_> {
             .last_change()
             .filter(|it| !self.group.is_rollback(it))
             .and(self.group.stable)?;
-        let routes = history.routes.missing(release);
+        let routes = history.routes.missing(self.group.deployment(release));
         let MissingRoute { route, count, status, .. } = routes
             .filter(|it| second(self.now) < it.last_at + BLAME_WINDOW_SECS)
             .max_by_key(|it| it.count)?;
@@ -132,8 +132,8 @@ impl AlarmCheck<'_> {
         Some(AlarmEvidence::new(AlarmKind::SharedFailure, message))
     }
 
-    fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<AlarmEvidence> {
-        let releases = running.values().copied().collect_set();
+    fn crash_loop(self, running: &BTreeMap<NodeId, Deployment>) -> Option<AlarmEvidence> {
+        let releases = running.values().map(|it| it.release).collect_set();
         let crash_loop = releases.into_iter().find_map(|release| {
             // An admin who restarts the service has usually removed the cause.
             let last_rollout = self.group.rollouts.iter().rfind(|it| it.release == release);
@@ -153,7 +153,7 @@ impl AlarmCheck<'_> {
         );
         let release = crash_loop.last.report.release;
         let is_one_server = crash_loop.servers.len() == 1
-            && running.values().filter(|it| **it == release).count() > 1;
+            && running.values().filter(|it| it.release == release).count() > 1;
         Some(AlarmEvidence {
             server: is_one_server.then_some(crash_loop.last.node),
             release: Some(release),
@@ -161,7 +161,7 @@ impl AlarmCheck<'_> {
         })
     }
 
-    fn error_alarm(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<AlarmEvidence> {
+    fn error_alarm(self, running: &BTreeMap<NodeId, Deployment>) -> Option<AlarmEvidence> {
         let is_guard_on =
             !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut);
         let history = self.reports.requests(self.name).filter(|_| is_guard_on)?;
@@ -171,10 +171,10 @@ impl AlarmCheck<'_> {
             .outage(self.name)
             .and_then(|it| it.shared_at)
             .map_or(0, |at| second(at) + 2);
-        let runs = |node, release| running.get(&node) == Some(&release);
+        let runs = |node, deployment| running.get(&node) == Some(&deployment);
         let (worst_count, worst_instance) = history
             .totals(from_second)
-            .filter(|((node, release), it)| it.failed > 0 && runs(*node, *release))
+            .filter(|((node, deployment), it)| it.failed > 0 && runs(*node, *deployment))
             .map(|(instance, it)| (it, instance))
             .max_by_key(|(it, _)| it.failed)?;
         let request_series = history.series(from_second, runs);
@@ -202,13 +202,17 @@ impl AlarmCheck<'_> {
                 )
             }
         };
-        let (node, release) = worst_instance;
-        let server_count = running.values().filter(|it| **it == release).count();
-        let same_release = history.filtered(|_, it| it == release);
+        let (node, deployment) = worst_instance;
+        let server_count = running.values().filter(|it| **it == deployment).count();
+        let same_deployment = history.filtered(|_, it| it == deployment);
         Some(AlarmEvidence {
-            server: is_caused_by_one_server(&same_release, from_second, worst_count, server_count)
-                .then_some(node),
-            release: Some(release),
+            server: is_caused_by_one_server(
+                &same_deployment,
+                from_second,
+                worst_count,
+                server_count,
+            )
+            .then_some(node),
             ..AlarmEvidence::new(kind, message)
         })
     }
@@ -218,15 +222,17 @@ impl AlarmCheck<'_> {
     fn symptom_alarm(self) -> Option<AlarmEvidence> {
         let history =
             self.reports.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
-        let (release, from_second) =
-            (self.group.stable?, second(self.now).saturating_sub(JUDGED_PERIODS as u64));
+        let (deployment, from_second) = (
+            self.group.deployment(self.group.stable?),
+            second(self.now).saturating_sub(JUDGED_PERIODS as u64),
+        );
         let recent_requests = |symptom: Symptom| {
-            history.total_after_warmup((release, 0), symptom.warmup_seconds(), from_second)
+            history.total_after_warmup((deployment, 0), symptom.warmup_seconds(), from_second)
         };
         let judge = |kind, symptom: Symptom, baseline| {
             let series = history
-                .with_symptom_as_failure(symptom, (release, 0))
-                .series(from_second, |_, it| it == release);
+                .with_symptom_as_failure(symptom, (deployment, 0))
+                .series(from_second, |_, it| it == deployment);
             self.judge(kind, series.into_values(), baseline)
         };
         let rise_alarm = |symptom: Symptom| {
@@ -234,8 +240,10 @@ impl AlarmCheck<'_> {
             let is_relevant = match symptom {
                 // The history forgets the previous release, and the alarm must outlast that.
                 Symptom::Refused => {
-                    history.has_lost_users((release, from_second), rollout.previous?)
-                        || self.is_raised(AlarmKind::ErrorRise)
+                    history.has_lost_users(
+                        (deployment, from_second),
+                        self.reports.baseline(self.group, rollout)?,
+                    ) || self.is_raised(AlarmKind::ErrorRise)
                 }
                 Symptom::Redirected => !rollout.observations.are_redirects_intended,
                 Symptom::Unanswered | Symptom::Slow => true,
@@ -278,15 +286,14 @@ impl AlarmCheck<'_> {
             .outage(self.name)
             .and_then(|outage| outage.shared_at)
             .map_or(0, |at| second(at) + 2);
-        let comparison =
-            RouteComparison { history, release: self.group.stable?, previous: None, from_second };
+        let candidate = self.group.deployment(self.group.stable?);
+        let comparison = RouteComparison { history, candidate, previous: None, from_second };
         let is_ongoing = |route: &BrokenRoute, min_certainty| {
             route.assessment.certainty >= min_certainty
                 && second(self.now) < route.last_failure.0 + BLAME_WINDOW_SECS
         };
         let route_broken_by_change = self.group.last_change().and_then(|rollout| {
-            let previous =
-                if rollout.is_settings_only() { Some(REPLACED_SETTINGS) } else { rollout.previous };
+            let previous = self.reports.baseline(self.group, rollout);
             let is_recent = self.suspect_rollout().is_some();
             RouteComparison { previous, ..comparison }.worst(|route| {
                 route.has_never_worked() || (is_recent && is_ongoing(route, Certainty::Suspect))
@@ -301,7 +308,7 @@ impl AlarmCheck<'_> {
             comparison
                 .worst(|route| route.has_never_worked() || is_ongoing(route, Certainty::Worse))
         })?;
-        let message = route.describe(&self.cluster.version_of(comparison.release), None);
+        let message = route.describe(&self.cluster.version_of(candidate.release), None);
         Some(AlarmEvidence { route: Some(route.route), ..AlarmEvidence::new(kind, message) })
     }
 

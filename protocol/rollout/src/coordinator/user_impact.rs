@@ -12,14 +12,16 @@ use crate::cluster::ClusterState;
 use crate::cluster::group::{Group, MemberState, Ports};
 use crate::cluster::rollout::Rollout;
 use crate::cluster::rollout::RolloutPhase;
-use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::id::{GroupName, NodeId, RevisionId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::slot::{SideBySide, Slot};
 use baton_base::time::Instant;
+use baton_guard::Deployment;
 use baton_guard::requests::history::{CounterId, RequestHistory, RequestObservation, second};
 use baton_traffic::balancer::reading::{BackendServer, BalancerStatus, InstanceTraffic};
 
-/// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
+/// Reason why baton must not say that all is well with a group (rule All is well of
+/// `docs/safety.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -65,6 +67,16 @@ impl HealthReports {
     /// Returns the recent requests of a group, if a balancer counts them.
     pub fn requests(&self, name: &GroupName) -> Option<&RequestHistory> {
         self.requests.get(name).filter(|it| it.is_counted())
+    }
+
+    /// Returns what a group's last rollout replaces, or has replaced.
+    pub fn baseline(&self, group: &Group, rollout: &Rollout) -> Option<Deployment> {
+        let mut baseline = group.deployment(rollout.previous?);
+        if rollout.phase == RolloutPhase::Done && rollout.settings.is_some() {
+            let replaced = self.requests.get(&rollout.group).and_then(|it| it.replaced_revision);
+            baseline.revision = replaced.unwrap_or(RevisionId::UNKNOWN);
+        }
+        Some(baseline)
     }
 
     /// Returns the failed probes of a group.
@@ -224,34 +236,15 @@ impl HealthReports {
         {
             let mut history = self.requests.remove(name).unwrap_or_default();
             history.timeline.track_rollout(second(now), group.active_rollout().map(|it| it.id));
-            // Requests under replaced settings say nothing about the current settings.
-            if let Some(finished_rollout) =
-                group.rollouts.last().filter(|it| it.phase == RolloutPhase::Done)
-            {
-                history
-                    .replace_release(finished_rollout.release, finished_rollout.error_guard_id());
-            }
+            history.track_revision(group.settings.in_force);
             for (id, server, service) in self.balancer_entries(now, cluster, (name, group), watcher)
             {
-                let updated_report = service
-                    .zip(group.unsettled_rollout())
-                    .and_then(|((it, _), rollout)| with_settings_as_release(it, rollout));
-                let service = service
-                    .map(|(reported, ports)| (updated_report.as_ref().unwrap_or(reported), ports));
                 let Some(count) = server.requests else { continue };
-                let release = service.and_then(|(service, ports)| {
-                    responding_release(service, ports, id.slot, server)
-                });
-                let intended = release.map(|counted_release| {
-                    let matching_rollout = group
-                        .unsettled_rollout()
-                        .filter(|rollout| rollout.error_guard_id() == counted_release);
-                    cluster.intended_responses(
-                        matching_rollout.map_or(counted_release, |rollout| rollout.release),
-                    )
-                });
+                let deployment = service
+                    .and_then(|service| responding_deployment(group, service, id.slot, server));
+                let intended = deployment.map(|it| cluster.intended_responses(it.release));
                 let observation = RequestObservation {
-                    release,
+                    deployment,
                     gets_requests: server.gets_requests,
                     count,
                     routes: server.routes.as_deref(),
@@ -292,34 +285,25 @@ impl HealthReports {
     }
 }
 
-/// If a service has the new settings of a rollout, returns its report with these settings presented
-/// as a separate release.
-pub fn with_settings_as_release(
-    service: &ServiceReport,
-    rollout: &Rollout,
-) -> Option<ServiceReport> {
-    let is_updated = rollout.is_settings_only()
-        && rollout.settings.as_ref()?.revision == service.settings.revision;
-    is_updated.then(|| ServiceReport { release: Some(rollout.error_guard_id()), ..service.clone() })
-}
-
-/// Returns the release that responds at a server entry of the balancer; `None` while an instance
-/// there is draining or stopping.
-pub fn responding_release(
-    service: &ServiceReport,
-    ports: Ports,
+/// Returns what responds at a server entry of the balancer; `None` while an instance there is
+/// draining or stopping.
+pub fn responding_deployment(
+    group: &Group,
+    (service, ports): (&ServiceReport, Ports),
     slot: Slot,
     server: &BackendServer,
-) -> Option<ReleaseId> {
+) -> Option<Deployment> {
     let is_in_transition =
         |condition: &ServiceCondition| matches!(condition, ServiceCondition::Moving { .. });
     if ports.has_second_port() && slot != service.slot {
-        return service.spare.as_ref().filter(|_| server.gets_requests).map(|spare| spare.release);
+        // Where only the settings change, the spare is counted with those in force.
+        let spare = service.spare.as_ref().filter(|_| server.gets_requests)?;
+        return Some(group.deployment_on_server(spare.release, RevisionId::UNKNOWN));
     }
     let shares_socket = ports.side_by_side == Some(SideBySide::Socket);
     let is_spare_stopping =
         shares_socket && service.spare.as_ref().is_some_and(|it| is_in_transition(&it.condition));
-    service.release.filter(|_| {
+    service.deployment(group).filter(|_| {
         !is_spare_stopping && (server.gets_requests || !is_in_transition(&service.condition))
     })
 }

@@ -225,7 +225,7 @@ fn roll_out(seed: u64, routes: u64, fault: Fault) -> RolloutResult {
             *before.get_or_insert_with(|| baseline_requests(&history.series(0, |_, _| true)));
         let comparison = ReleaseComparison {
             history: &history,
-            release: NEW,
+            candidate: NEW,
             previous: OLD,
             requests_before: before,
             from_second: BASELINE_SECONDS,

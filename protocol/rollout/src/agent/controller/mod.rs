@@ -52,11 +52,12 @@ use std::collections::VecDeque;
 
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
-use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
+use crate::agent::report::{FilesReport, NOTES_MAX};
 use crate::agent::service::ProbeFailure;
 use crate::agent::service::{InstanceProcess, ServiceEvent};
 use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::MemberState;
+use crate::cluster::health::CrashReport;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{
     GroupName, Incarnation, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, Round,
@@ -293,7 +294,8 @@ impl ServiceController {
                 self.count_crash(slot, event);
                 self.observe_spare(context.now, event);
             }
-            // A file switch stops nothing first, so it can overtake a restart of the release before.
+            // A file switch stops nothing first, so it can overtake a restart of the release
+            // before.
             (
                 ServiceState::Starting,
                 ServiceEvent::Started { release } | ServiceEvent::StartFailed { release, .. },

@@ -7,9 +7,10 @@
 use core::time::Duration;
 
 use super::spare::SpareState;
-use crate::agent::report::{CrashReport, FailureExtent};
+use crate::agent::report::FailureExtent;
 use crate::agent::service::{InstanceProcess, ProbeFailure, ServiceEvent};
 use crate::cluster::blue_green::Standby;
+use crate::cluster::health::CrashReport;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::slot::Slot;

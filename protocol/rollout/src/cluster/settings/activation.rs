@@ -16,6 +16,7 @@ use crate::cluster::rollout::Rollout;
 use crate::cluster::signed_command::VerifiedCommand;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId, RevisionId};
 use baton_base::mutant::{self, Mutant};
+use baton_guard::Deployment;
 
 /// Revision that a rollout brings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,20 +60,33 @@ impl Rollout {
     pub fn restarts_all(&self) -> bool {
         self.is_restart && !self.is_rolling_back()
     }
-
-    /// Returns the id under which the error guard counts the requests of the updated servers.
-    pub fn error_guard_id(&self) -> ReleaseId {
-        match self.settings.as_ref().filter(|_| self.is_restart) {
-            Some(transition) => ReleaseId(
-                *blake3::keyed_hash(&self.release.0, &transition.revision.0.to_le_bytes())
-                    .as_bytes(),
-            ),
-            None => self.release,
-        }
-    }
 }
 
 impl Group {
+    /// Returns `release` with the settings that are in force.
+    pub fn deployment(&self, release: ReleaseId) -> Deployment {
+        Deployment { release, revision: self.settings.in_force }
+    }
+
+    /// Returns what the group's last rollout brings, or has brought.
+    pub fn candidate(&self, rollout: &Rollout) -> Deployment {
+        let revision = rollout.settings.as_ref().map_or(self.settings.in_force, |it| it.revision);
+        Deployment { release: rollout.release, revision }
+    }
+
+    /// Returns the deployment of an instance of `release` on a server that reports `revision`. The
+    /// report only decides where both deployments have the same release.
+    pub fn deployment_on_server(&self, release: ReleaseId, revision: RevisionId) -> Deployment {
+        let rollout = self.unsettled_rollout().filter(|it| it.release == release);
+        let candidate = rollout.map(|it| (self.candidate(it), it.is_restart));
+        match candidate {
+            Some((candidate, is_restart)) if !is_restart || candidate.revision == revision => {
+                candidate
+            }
+            _ => self.deployment(release),
+        }
+    }
+
     /// Returns the last rollout, if it is under way or was aborted.
     pub fn unsettled_rollout(&self) -> Option<&Rollout> {
         self.rollouts.last().filter(|rollout| !rollout.is_settled())

@@ -5,7 +5,7 @@ use super::*;
 
 /// Returns the encoded commands about crashes, errors and rollbacks.
 fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
-    use crate::agent::report::CrashReport;
+    use crate::cluster::health::CrashReport;
     use crate::cluster::health::{AlarmKind, HealthRecord};
     use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations};
     use crate::cluster::rollback::{RollbackLimits, RollbackLimitsCommand};

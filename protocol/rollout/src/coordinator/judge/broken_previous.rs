@@ -28,8 +28,8 @@ pub(super) struct PreviousRelease {
 }
 
 impl PreviousRelease {
-    /// Whether the users are better off with the new release, or not clearly worse. Few requests give
-    /// rough rates, so a small difference does not turn the rollout around yet.
+    /// Whether the users are better off with the new release, or not clearly worse. Few requests
+    /// give rough rates, so a small difference does not turn the rollout around yet.
     pub(super) fn is_no_way_back(&self) -> bool {
         self.broken.is_some_and(|old| !is_material_difference(self.new_requests, old))
     }
@@ -40,8 +40,8 @@ impl PreviousRelease {
 }
 
 impl RolloutEvaluation<'_> {
-    /// Updates `state` by the latest requests. Returns whether the release has had enough of them to be
-    /// judged by the time before the rollout.
+    /// Updates `state` by the latest requests. Returns whether the release has had enough of them
+    /// to be judged by the time before the rollout.
     pub(super) fn judge_previous(
         self,
         comparison: ReleaseComparison<'_>,
@@ -58,7 +58,7 @@ impl RolloutEvaluation<'_> {
         let earlier_finding = state.broken.filter(|_| !comparison.has_previous_recovered());
         state.broken = comparison.broken_previous(task_second).or(earlier_finding);
         let new_requests =
-            comparison.history.totals(0).filter(|(it, _)| it.1 == comparison.release);
+            comparison.history.totals(0).filter(|(it, _)| it.1 == comparison.candidate);
         state.new_requests = new_requests.map(|(_, count)| count).sum();
         if state.broken.is_none() {
             state.tolerated_fault = None;
@@ -70,7 +70,7 @@ impl RolloutEvaluation<'_> {
                 "{} has failed {} requests, and {} had failed {} before",
                 self.new_version(),
                 state.new_requests,
-                self.cluster.version_of(comparison.previous),
+                self.cluster.version_of(comparison.previous.release),
                 comparison.requests_before
             ));
         }

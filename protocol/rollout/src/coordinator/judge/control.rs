@@ -81,7 +81,7 @@ impl<'a> RolloutEvaluation<'a> {
             (self.reports.requests(self.name), second(self.now).saturating_sub(RECENT_SECONDS));
         history
             .into_iter()
-            .flat_map(|history| history.seconds((node, self.rollout.release), from_second))
+            .flat_map(|history| history.seconds((node, self.candidate()), from_second))
             .map(|(_, count)| count.failed)
             .fold(0, u64::saturating_add)
     }

@@ -14,9 +14,9 @@ use crate::cluster::command::RolloutVerdict;
 use crate::cluster::observations::{ErrorRecord, GuardResult};
 use crate::cluster::rollout::HoldReason;
 use crate::fix::{Fix, explain};
-use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_guard::Deployment;
 use baton_guard::request_counts::RequestCount;
 use baton_guard::requests::baseline::baseline_requests;
 use baton_guard::requests::comparison::{ComparisonResult, ReleaseComparison};
@@ -70,11 +70,17 @@ impl ErrorGuard {
 }
 
 impl RolloutEvaluation<'_> {
+    pub(in crate::coordinator) fn candidate(self) -> Deployment {
+        self.group.candidate(self.rollout)
+    }
+
     /// Returns the release against which the guard compares; `None` if the guard is off for this
     /// rollout.
-    pub(in crate::coordinator) fn baseline_release(self) -> Option<ReleaseId> {
+    pub(in crate::coordinator) fn baseline(self) -> Option<Deployment> {
         let is_on = !self.group.policy.error_guard_off && !self.rollout.skips_error_guard;
-        self.rollout.previous.filter(|_| is_on && !self.cluster.is_trusted_rollback(self.group))
+        self.reports
+            .baseline(self.group, self.rollout)
+            .filter(|_| is_on && !self.cluster.is_trusted_rollback(self.group))
     }
 
     /// Compares the requests of both releases, once a second, and more often while the new one is
@@ -82,7 +88,7 @@ impl RolloutEvaluation<'_> {
     pub(super) fn compare_requests(self, progress: &mut RolloutProgress) {
         let Self { now, group, rollout, .. } = self;
         let (from_second, guard) = (second(progress.attempt_started_at), &mut progress.guard);
-        let Some(previous) = self.baseline_release() else {
+        let Some(previous) = self.baseline() else {
             return *guard = ErrorGuard::default();
         };
         let is_new_second = guard.checked_at.is_none_or(|at| second(at) != second(now));
@@ -130,7 +136,7 @@ impl RolloutEvaluation<'_> {
         if !mutant::active(Mutant::ErrorsIgnored) {
             let comparison = ReleaseComparison {
                 history,
-                release: rollout.error_guard_id(),
+                candidate: self.candidate(),
                 previous,
                 requests_before: record.before_rollout,
                 from_second: from_second.max(recovery_second),
@@ -143,8 +149,9 @@ impl RolloutEvaluation<'_> {
             if guard.result.certainty() == Certainty::Suspect
                 && !group.members.keys().copied().all(is_reachable)
             {
-                let history = &history
-                    .filtered(|node, release| release != comparison.release || is_reachable(node));
+                let history = &history.filtered(|node, release| {
+                    release != comparison.candidate || is_reachable(node)
+                });
                 guard.result = ReleaseComparison { history, ..comparison }.run();
             }
             let route = comparison
@@ -153,8 +160,10 @@ impl RolloutEvaluation<'_> {
             let route = route.map(|broken_route| {
                 (
                     broken_route.assessment,
-                    broken_route
-                        .describe(&self.new_version(), Some(&self.cluster.version_of(previous))),
+                    broken_route.describe(
+                        &self.new_version(),
+                        Some(&self.cluster.version_of(previous.release)),
+                    ),
                 )
             });
             let (assessment, message) = route.max(site_failure).unzip();
@@ -168,10 +177,10 @@ impl RolloutEvaluation<'_> {
         // requests than the previous leader.
         if timeline.rollout == Some(rollout.id)
             && (history.has_routes() || !self.awaits_real_site())
-            && timeline.total(rollout.error_guard_id()).total() > record.release.total()
+            && timeline.total(self.candidate()).total() > record.release.total()
         {
             (record.release, record.previous_release) =
-                (timeline.total(rollout.error_guard_id()), timeline.total(previous));
+                (timeline.total(self.candidate()), timeline.total(previous));
             guard.traffic_since.get_or_insert(now);
         }
         guard.hold_status = guard.hold_timers.update(second(now), guard.result);

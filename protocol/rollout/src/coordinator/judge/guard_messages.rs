@@ -81,27 +81,24 @@ impl RolloutEvaluation<'_> {
             .reports
             .requests(self.name)?
             .routes
-            .describe_most_failing(second(self.now), Some(self.rollout.error_guard_id()));
+            .describe_most_failing(second(self.now), Some(self.candidate()));
         Some(format!("{new_version} has failed {counts}{symptom}{paths}"))
     }
 
     pub(super) fn missing_routes(self) -> Vec<String> {
-        let history =
-            self.reports.requests(self.name).filter(|_| self.baseline_release().is_some());
-        let routes =
-            history.into_iter().flat_map(|it| it.routes.missing(self.rollout.error_guard_id()));
+        let history = self.reports.requests(self.name).filter(|_| self.baseline().is_some());
+        let routes = history.into_iter().flat_map(|it| it.routes.missing(self.candidate()));
         routes.take(UNSERVED_ROUTES_MAX).map(|it| it.route.to_owned()).collect()
     }
 
     /// Returns the routes that the release has not served yet, and about which the guard therefore
     /// knows nothing.
     pub(super) fn coverage(self, progress: &RolloutProgress) -> Option<RouteCoverage> {
-        let history =
-            self.reports.requests(self.name).filter(|_| self.baseline_release().is_some())?;
+        let history = self.reports.requests(self.name).filter(|_| self.baseline().is_some())?;
         if !history.has_routes() {
             return Some(RouteCoverage::NoRoutes);
         }
-        let unserved_routes = history.routes.unserved(self.rollout.error_guard_id());
+        let unserved_routes = history.routes.unserved(self.candidate());
         Some(RouteCoverage::Routes {
             unserved: unserved_routes
                 .iter()
@@ -111,7 +108,7 @@ impl RolloutEvaluation<'_> {
             more_unserved: unserved_routes.len().saturating_sub(UNSERVED_ROUTES_MAX) as u64,
             stalled_requests: history
                 .stalls
-                .unusual_count(self.rollout.error_guard_id(), second(progress.attempt_started_at))
+                .unusual_count(self.candidate(), second(progress.attempt_started_at))
                 .unwrap_or_default(),
         })
     }

@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 
 use super::health_reports::HealthReports;
 use super::judge::RolloutEvaluation;
-use super::user_impact::with_settings_as_release;
 use super::{Coordinator, Output};
 use crate::agent::report::{ServiceCondition, ServiceReport};
 use crate::cluster::ClusterState;
-use crate::coordinator::user_impact::responding_release;
+use crate::coordinator::user_impact::responding_deployment;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, RolloutId, Round};
 use baton_base::mutant::{self, Mutant};
@@ -93,7 +92,7 @@ impl Coordinator {
             if group.maintenance().is_some() || group.watchers.iter().any(is_closed) {
                 continue;
             }
-            let Some(previous) = evaluation.baseline_release() else { continue };
+            let Some(previous) = evaluation.baseline() else { continue };
             let existing_check =
                 previous_checks.remove(name).filter(|check| check.rollout == rollout.id);
             let mut check = existing_check.unwrap_or_else(|| SiteCheck {
@@ -110,12 +109,12 @@ impl Coordinator {
                     .map(|(node, message)| Output::Visit(node, name.clone(), message)),
             );
             if let Some(history) = self.reports.requests.get_mut(name) {
-                history.rate_limited_release =
-                    check.results.is_rate_limited.then(|| rollout.error_guard_id());
+                history.rate_limited_deployment =
+                    check.results.is_rate_limited.then(|| group.candidate(rollout));
                 for (serving_release, count) in counted_requests {
                     history.timeline.exclude_visit_requests(
                         if serving_release == ServingRelease::New {
-                            rollout.error_guard_id()
+                            group.candidate(rollout)
                         } else {
                             previous
                         },
@@ -239,9 +238,7 @@ impl SiteCheck {
                     .cloned()
             });
         let is_updated = |(_, service): (NodeId, &ServiceReport)| {
-            let release = with_settings_as_release(service, rollout)
-                .map_or(service.release, |updated| updated.release);
-            release == Some(rollout.error_guard_id())
+            service.deployment(group) == Some(group.candidate(rollout))
                 && !matches!(service.condition, ServiceCondition::Moving { .. })
         };
         let milestone = match (&old_release_request, &new_release_request) {
@@ -323,11 +320,9 @@ fn visit_request_for(evaluation: RolloutEvaluation<'_>, watcher: NodeId) -> Site
         (evaluation.name, evaluation.group),
         watcher,
     ) {
-        let Some((service, ports)) = service.filter(|_| server.gets_requests) else { continue };
-        let updated = with_settings_as_release(service, evaluation.rollout);
-        let is_new =
-            responding_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
-                == Some(evaluation.rollout.error_guard_id());
+        let Some(service) = service.filter(|_| server.gets_requests) else { continue };
+        let is_new = responding_deployment(evaluation.group, service, id.slot, server)
+            == Some(evaluation.candidate());
         request
             .addresses_by_release
             .entry(if is_new { ServingRelease::New } else { ServingRelease::Old })

@@ -1,9 +1,9 @@
-//! Bad and good releases of a shop on two servers behind nginx, with five requests a second. Each row
-//! has what the servers and the balancer report, and what the leader must make of it.
+//! Bad and good releases of a shop on two servers behind nginx, with five requests a second. Each
+//! row has what the servers and the balancer report, and what the leader must make of it.
 
 use super::*;
-use crate::agent::report::CrashReport;
 use crate::cluster::health::AlarmCause;
+use crate::cluster::health::CrashReport;
 use crate::cluster::task::TaskOutcome;
 use baton_base::rng::Rng;
 use baton_guard::request_counts::{Details, RequestCount};
