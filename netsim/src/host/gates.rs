@@ -4,8 +4,9 @@
 use core::time::Duration;
 
 use baton_base::time::Instant;
+use baton_guard::gates::GateResult;
 use baton_protocol::node::Input;
-use baton_rollout::agent::gates::{GateMeasurement, GateResult};
+use baton_rollout::agent::gates::GateMeasurement;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

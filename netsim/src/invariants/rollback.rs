@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
+use baton_guard::record::GuardResult;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::health::AlarmKind;
-use baton_rollout::cluster::observations::GuardResult;
 use baton_rollout::cluster::permit::Permit;
 use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
 use baton_rollout::cluster::task::TaskOutcome;

@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use baton_base::id::{NodeId, RolloutId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
+use baton_guard::record::GuardResult;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::observations::GuardResult;
 use baton_rollout::cluster::policy::OnFailure;
 use baton_rollout::cluster::rollout::RolloutPhase;
 

@@ -1,8 +1,9 @@
 //! Measures a rollout's gates (the checks that a stage must pass) in the background, and feeds the
 //! results to the node.
 
+use baton_guard::gates::GateResult;
 use baton_protocol::node::Input;
-use baton_rollout::agent::gates::{GateMeasurement, GateResult};
+use baton_rollout::agent::gates::GateMeasurement;
 
 use super::Driver;
 use crate::gates::{GateTarget, measure};

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use baton_base::id::{GateName, GroupName, LogIndex, NodeId, ReleaseId, ServiceName, Version};
 use baton_base::time::Instant;
+use baton_guard::gates::GateResult;
 use baton_mesh::signed_header::SignedHeader;
 use baton_protocol::node::{Input, Node, Operation, OperationError, OperationResponse};
 use baton_release::build::BuildRecord;
 use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
-use baton_rollout::agent::gates::GateResult;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};

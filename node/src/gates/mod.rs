@@ -6,9 +6,9 @@ mod prometheus;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId, NodeName, Version};
+use baton_guard::gates::GateResult;
 use baton_mesh::membership::NodeAddress;
 use baton_operations::address_choice::AddressPreference;
-use baton_rollout::agent::gates::GateResult;
 use baton_rollout::agent::server_list::host_of;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::Group;

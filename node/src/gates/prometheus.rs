@@ -1,7 +1,7 @@
 //! Gates that query a Prometheus server. A query counts only if it returns exactly one finite
 //! number.
 
-use baton_rollout::agent::gates::GateResult;
+use baton_guard::gates::GateResult;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -1,13 +1,23 @@
-//! Tells from the requests that users make whether a release is worse than the one before. It takes
-//! observations, and knows neither rollouts nor balancers.
+//! Judges a deployment: takes observations, and gives one verdict with its evidence. It knows
+//! neither permits nor balancers.
 //!
-//! - [`request_counts`]: the numbers in an observation
-//! - [`requests`]: the failure rate of a whole release
-//! - [`routes`]: a single route that has stopped working
+//! - [`trial`]: the observations
+//! - [`judge`]: weighs them over time
+//! - [`verdict`]: the answer
+//! - [`record`]: what the log keeps of it
+//! - [`requests`], [`routes`], [`gates`], `processes`: the sources of evidence
+//! - [`findings`]: evidence that is not certain
 
 mod deployment;
+pub mod findings;
+pub mod gates;
+pub mod judge;
+mod processes;
+pub mod record;
 pub mod request_counts;
 pub mod requests;
 pub mod routes;
+pub mod trial;
+pub mod verdict;
 
 pub use deployment::Deployment;

@@ -21,6 +21,7 @@ use baton_base::id::{
 use baton_base::level::Level;
 use baton_base::slot::InstanceName;
 use baton_base::time::UnixTime;
+use baton_guard::gates::GateResult;
 use baton_mesh::membership::{ConnectionCommand, ConnectionEvent, NodeAddress};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{TransferCommand, TransferEvent};
@@ -29,7 +30,7 @@ use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_rollout::agent::config_warning::BalancerConfigWarning;
 use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::gates::{GateMeasurement, GateResult};
+use baton_rollout::agent::gates::GateMeasurement;
 use baton_rollout::agent::jobs::{JobAction, LeftoverProcesses};
 use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
 use baton_rollout::agent::removed_groups::ServiceRemains;

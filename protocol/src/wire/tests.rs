@@ -10,6 +10,7 @@ use baton_base::id::{
     Term,
 };
 use baton_base::level::Level;
+use baton_guard::gates::GateResult;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::gossip::LogHead;
@@ -20,7 +21,7 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::Portion;
-use baton_rollout::agent::gates::{GateReading, GateResult};
+use baton_rollout::agent::gates::GateReading;
 use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
 use baton_rollout::cluster::gate::GatedStage;
 use baton_rollout::cluster::signed_command::SignedCommand;

@@ -7,8 +7,9 @@
 use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
+use baton_guard::gates::GateResult;
 use baton_protocol::node::Node;
-use baton_rollout::agent::gates::{GateReading, GateResult};
+use baton_rollout::agent::gates::GateReading;
 use baton_rollout::agent::report::{ServiceCondition, ServiceReport, StartFailureKind};
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::blue_green::SwitchStep;

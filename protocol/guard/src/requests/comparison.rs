@@ -16,8 +16,10 @@ use super::sequential_test::{
 };
 use super::symptom::Symptom;
 use crate::Deployment;
+use crate::findings::{Findings, Proof, Suspicion};
 use crate::request_counts::RequestCount;
-use crate::routes::judgment::{BrokenRoute, ControlResult, RouteComparison, StreakAssessment};
+use crate::routes::judgment::{BrokenRoute, RouteComparison};
+use crate::verdict::Evidence;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
@@ -47,7 +49,7 @@ const LINGERING_MAX: u64 = 4;
 
 /// Inputs of a comparison between two releases of a group.
 #[derive(Clone, Copy, Debug)]
-pub struct ReleaseComparison<'a> {
+pub(crate) struct ReleaseComparison<'a> {
     pub history: &'a RequestHistory,
     /// Deployment that is judged.
     pub candidate: Deployment,
@@ -62,55 +64,59 @@ pub struct ReleaseComparison<'a> {
     pub redirects_are_intended: bool,
 }
 
+/// The failure rates of both deployments.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ComparisonResult {
-    /// Result for the time in which both releases had traffic.
+pub(super) struct Rates {
+    /// In the time in which both had traffic.
     pub concurrent: Assessment,
-    /// Result for the time since the previous release lost its traffic.
+    /// Since the previous one lost its traffic.
     pub alone: Assessment,
-    /// Whether a release that fails every request would have been noticed.
-    pub has_enough_requests: bool,
-    /// Symptom that counts as a failure in these results.
-    pub symptom: Option<Symptom>,
-    /// Result for the worst single route, or for the real site.
-    pub worst_route: StreakAssessment,
-    /// Whether unusually many requests wait for the release.
-    pub has_stalled_requests: bool,
-    /// Whether no server has failed a request with the previous release, so that none is a bad one.
-    pub is_previous_flawless: bool,
+    has_enough_requests: bool,
+    /// Symptom that counts as a failure.
+    symptom: Option<Symptom>,
 }
 
-impl ComparisonResult {
-    /// Returns the worst of the results.
+impl Rates {
     pub fn certainty(self) -> Certainty {
-        self.concurrent.certainty.max(self.alone.certainty).max(self.worst_route.certainty)
-    }
-
-    /// Whether the new release has failed clearly more requests while the previous release was
-    /// serving at the same time.
-    ///
-    /// If a suspicion has `is_expired`, it is enough that the previous release has served every
-    /// request, and that the new one has failed all, or [`CLEAN_CONTROL_FAILURES_MIN`] of them.
-    pub fn is_proven(self, is_expired: bool) -> bool {
-        let Assessment { certainty, judged: tried, baseline: baseline_count, .. } = self.concurrent;
-        let is_clear_cut = (tried.served == 0
-            || (self.is_previous_flawless && tried.failed >= CLEAN_CONTROL_FAILURES_MIN))
-            && tried.failed > 2
-            && baseline_count.failed == 0
-            && baseline_count.served > 2;
-        let min_certainty = if is_expired { Certainty::Suspect } else { Certainty::Worse };
-        certainty == Certainty::Worse
-            || (certainty >= min_certainty && is_clear_cut)
-            || (self.worst_route.certainty >= min_certainty
-                && self.worst_route.control == ControlResult::Works)
+        self.concurrent.certainty.max(self.alone.certainty)
     }
 }
 
 impl ReleaseComparison<'_> {
-    pub fn run(self) -> ComparisonResult {
-        let mut result = self.compare_failures();
+    pub fn findings(self) -> Findings {
+        let Rates { concurrent, alone, has_enough_requests, symptom } = self.rates();
         let (new_total, old_total) =
             (self.total(self.candidate, self.from_second), self.total(self.previous, 0));
+        // If the previous deployment has never failed a request, no server is a bad one.
+        let Assessment { judged, baseline, .. } = concurrent;
+        let is_clear_cut = (judged.served == 0
+            || (old_total.failed == 0 && judged.failed >= CLEAN_CONTROL_FAILURES_MIN))
+            && judged.failed > 2
+            && baseline.failed == 0
+            && baseline.served > 2;
+        let proof = if is_clear_cut { Proof::ClearCut } else { Proof::Concurrent };
+        let suspicions = [(alone, Proof::None), (concurrent, proof)].map(|(it, proof)| {
+            let (candidate, baseline, is_concurrent) =
+                (it.judged, it.baseline, proof != Proof::None);
+            let evidence = Evidence::Requests { candidate, baseline, is_concurrent, symptom };
+            Suspicion { certainty: it.certainty, proof, evidence }
+        });
+        // Long-lived streams move from a drained server to the previous release, and later move
+        // back.
+        let lingering_max =
+            new_total.total().max(old_total.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
+        let stalled = self.history.stalls.unusual_count(self.candidate, self.from_second);
+        Findings {
+            suspicions: suspicions.into(),
+            has_enough_requests,
+            has_stalled_requests: stalled
+                .map_or(new_total.details.lingering > lingering_max, |count| count > 0),
+        }
+    }
+
+    pub(super) fn rates(self) -> Rates {
+        let mut result = self.compare_failures();
+        let new_total = self.total(self.candidate, self.from_second);
         let concurrent_old_total = self.total(self.previous, self.from_second);
         for symptom in Symptom::ALL {
             let symptom_result = (result.certainty() < Certainty::Worse)
@@ -118,20 +124,10 @@ impl ReleaseComparison<'_> {
             if let Some(symptom_result) =
                 symptom_result.flatten().filter(|it| it.certainty() > result.certainty())
             {
-                result = ComparisonResult { symptom: Some(symptom), ..symptom_result };
+                result = Rates { symptom: Some(symptom), ..symptom_result };
             }
         }
-        // Long-lived streams move from a drained server to the previous release, and later move
-        // back.
-        let lingering_max =
-            new_total.total().max(old_total.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
-        let stalled = self.history.stalls.unusual_count(self.candidate, self.from_second);
-        ComparisonResult {
-            is_previous_flawless: old_total.failed == 0,
-            has_stalled_requests: stalled
-                .map_or(new_total.details.lingering > lingering_max, |count| count > 0),
-            ..result
-        }
+        result
     }
 
     /// Returns the worst route that speaks against the release at `now`. A mere doubt expires if
@@ -140,7 +136,7 @@ impl ReleaseComparison<'_> {
         let Self { history, candidate, previous, from_second: from, .. } = self;
         RouteComparison { history, candidate, previous: Some(previous), from_second: from }.worst(
             |broken| {
-                broken.assessment.certainty > Certainty::Doubtful
+                broken.certainty > Certainty::Doubtful
                     || now < broken.last_failure.0 + DOUBT_HOLD_SECONDS
             },
         )
@@ -151,12 +147,12 @@ impl ReleaseComparison<'_> {
     }
 
     /// Compares the releases with `symptom` counted as a failure, if the symptom dominates. The
-    /// counts are those of the new and the previous release since `self.from`.
+    /// counts are those of the new and the previous release since `from_second`.
     fn compare_symptom(
         self,
         symptom: Symptom,
         [new_total, concurrent_old_total]: [RequestCount; 2],
-    ) -> Option<ComparisonResult> {
+    ) -> Option<Rates> {
         let (history, since) = (self.history, (self.candidate, self.from_second));
         let (usual_requests, last_second) =
             (self.requests_before + concurrent_old_total, history.last_second(self.candidate)?);
@@ -206,7 +202,7 @@ impl ReleaseComparison<'_> {
             if !symptom
                 .dominates(last_seconds(symptom.warmup_seconds(), RECENT_SECONDS), usual_requests)
             {
-                result = ComparisonResult::default();
+                result = Rates::default();
             }
             if result.certainty() == Certainty::Alike {
                 let (tried, baseline_count) =
@@ -222,7 +218,7 @@ impl ReleaseComparison<'_> {
         Some(result)
     }
 
-    fn compare_failures(self) -> ComparisonResult {
+    fn compare_failures(self) -> Rates {
         let old_series = self.history.series(0, |_, it| it == self.previous);
         let instance_totals = self
             .history
@@ -237,7 +233,7 @@ impl ReleaseComparison<'_> {
             return all_servers_result;
         }
         server_totals.retain(|(count, node)| !self.was_already_failing(*node, *count, &old_series));
-        let mut result = ComparisonResult {
+        let mut result = Rates {
             has_enough_requests: all_servers_result.has_enough_requests,
             ..self.compare_on_servers(&nodes(&server_totals), &old_series)
         };
@@ -262,11 +258,7 @@ impl ReleaseComparison<'_> {
     }
 
     /// Judges the release by its requests on these servers.
-    fn compare_on_servers(
-        self,
-        nodes: &BTreeSet<NodeId>,
-        old_series: &RequestSeries,
-    ) -> ComparisonResult {
+    fn compare_on_servers(self, nodes: &BTreeSet<NodeId>, old_series: &RequestSeries) -> Rates {
         let mut new_series = self.history.series(self.from_second, |node, candidate| {
             candidate == self.candidate && nodes.contains(&node)
         });
@@ -318,14 +310,14 @@ impl ReleaseComparison<'_> {
             }
         };
         let earlier_baseline = ComparisonBaseline::Earlier(usual_requests);
-        let mut result = ComparisonResult {
+        let mut result = Rates {
             concurrent: assess_with_both_tests(&concurrent_periods, ComparisonBaseline::Others),
             alone: assess_with_both_tests(&alone_periods, earlier_baseline),
             has_enough_requests: has_enough_requests(
                 &concurrent_periods,
                 ComparisonBaseline::Others,
             ) || has_enough_requests(&alone_periods, earlier_baseline),
-            ..ComparisonResult::default()
+            ..Rates::default()
         };
         // No further request can settle a suspicion from the time with the previous release.
         if !alone_periods.is_empty() && result.concurrent.certainty < Certainty::Worse {

@@ -4,9 +4,9 @@
 //! continues. A suspicion (`Certainty::Suspect`) is never cleared by waiting alone. A control
 //! server is one that returns to the previous release for comparison.
 
-use super::comparison::ComparisonResult;
 use super::history::Second;
 use super::sequential_test::Certainty;
+use crate::findings::Findings;
 
 /// How long a doubt holds a rollout. A new instance is warm by then.
 pub const DOUBT_HOLD_SECONDS: u64 = 30;
@@ -26,21 +26,10 @@ const CONTROL_DELAY_SECONDS: u64 = 5;
 /// Maximum number of times that a server returns for a comparison in one rollout.
 pub const CONTROLS_MAX: u8 = 2;
 
-/// Effect of the requests on a rollout whose release is not clearly worse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum HoldStatus {
-    /// Nothing holds the rollout.
-    #[default]
-    Proceed,
-    /// No further server gets the release, and the rollout does not end.
-    Wait,
-    /// The release has been suspect for too long.
-    Expired,
-}
-
 /// The second since which each reason to wait has applied without a break.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct HoldTimers {
+pub(crate) struct HoldTimers {
+    updated_at: Second,
     doubtful_since: Option<Second>,
     stalled_since: Option<Second>,
     suspect_since: Option<Second>,
@@ -55,43 +44,47 @@ impl HoldTimers {
         Self { control_since: Some(now), ..Self::default() }
     }
 
-    /// Whether the release must be compared with an old server.
-    pub fn needs_control(self, now: Second, result: ComparisonResult) -> bool {
-        let has_lasted =
-            self.suspect_since.is_some_and(|since| now >= since + CONTROL_DELAY_SECONDS);
-        result.worst_route.certainty >= Certainty::Suspect
-            || (has_lasted && result.certainty() >= Certainty::Suspect)
-    }
-
-    /// Updates the timers with the latest comparison.
-    pub fn update(&mut self, now: Second, result: ComparisonResult) -> HoldStatus {
-        let elapsed = |since: &mut Option<Second>, applies: bool| {
-            *since = since.or(Some(now)).filter(|_| applies);
-            since.map(|it| now.saturating_sub(it))
+    pub fn update(&mut self, now: Second, findings: &Findings) {
+        let run = |since: &mut Option<Second>, applies: bool| {
+            *since = since.or(Some(now)).filter(|_| applies)
         };
-        let is_doubtful = result.certainty() >= Certainty::Doubtful;
-        let is_suspect = result.certainty() >= Certainty::Suspect;
+        let is_doubtful = findings.certainty() >= Certainty::Doubtful;
+        let is_suspect = findings.certainty() >= Certainty::Suspect;
         // A suspicion that briefly drops to a doubt keeps its start time. A doubt that follows a
         // suspicion gets its full time.
         let keeps_suspicion = is_suspect || (is_doubtful && self.suspect_since.is_some());
-        let suspect_for = elapsed(&mut self.suspect_since, keeps_suspicion).filter(|_| is_suspect);
-        let doubtful_for = elapsed(&mut self.doubtful_since, is_doubtful && !is_suspect);
-        let stalled_for = elapsed(&mut self.stalled_since, result.has_stalled_requests);
+        run(&mut self.suspect_since, keeps_suspicion);
+        run(&mut self.doubtful_since, is_doubtful && !is_suspect);
+        run(&mut self.stalled_since, findings.has_stalled_requests);
+        self.updated_at = now;
+    }
+
+    pub fn holds(self, findings: &Findings) -> bool {
         // A doubt about a route has its own expiry, which each further failure postpones.
-        let doubt_timeout = if result.worst_route.certainty > Certainty::Alike {
-            SUSPICION_TIMEOUT_SECONDS
-        } else {
-            DOUBT_HOLD_SECONDS
+        let doubt_timeout = match findings.streak_certainty() {
+            Certainty::Alike => DOUBT_HOLD_SECONDS,
+            _ => SUSPICION_TIMEOUT_SECONDS,
         };
-        match suspect_for {
-            Some(SUSPICION_TIMEOUT_SECONDS..) => HoldStatus::Expired,
-            Some(_) => HoldStatus::Wait,
-            None if doubtful_for.is_some_and(|it| it < doubt_timeout) => HoldStatus::Wait,
-            None if stalled_for.is_some_and(|it| it < STALL_HOLD_SECONDS) => HoldStatus::Wait,
-            None if self.control_since.is_some_and(|since| now < since + DOUBT_HOLD_SECONDS) => {
-                HoldStatus::Wait
-            }
-            None => HoldStatus::Proceed,
-        }
+        let is_running =
+            |since: Option<Second>, timeout| since.is_some_and(|it| self.updated_at < it + timeout);
+        findings.certainty() >= Certainty::Suspect
+            || is_running(self.doubtful_since, doubt_timeout)
+            || is_running(self.stalled_since, STALL_HOLD_SECONDS)
+            || is_running(self.control_since, DOUBT_HOLD_SECONDS)
+    }
+
+    /// Whether the candidate must be compared with an old server.
+    pub fn needs_control(self, findings: &Findings) -> bool {
+        findings.streak_certainty() >= Certainty::Suspect
+            || self.is_suspect_for(findings, CONTROL_DELAY_SECONDS)
+    }
+
+    pub fn is_expired(self, findings: &Findings) -> bool {
+        self.is_suspect_for(findings, SUSPICION_TIMEOUT_SECONDS)
+    }
+
+    fn is_suspect_for(self, findings: &Findings, seconds: u64) -> bool {
+        findings.certainty() >= Certainty::Suspect
+            && self.suspect_since.is_some_and(|since| self.updated_at >= since + seconds)
     }
 }

@@ -9,7 +9,7 @@
 //! - [`symptom`]: what counts as a failure besides a 5xx status
 //! - `exemptions`: error responses that do not count as failures
 //! - [`comparison`]: which requests are compared
-//! - `previous_release`: whether a task has broken the release that is replaced
+//! - [`previous_release`]: whether a task has broken the release that is replaced
 //! - [`hold`]: how long a rollout waits for more requests
 
 pub mod baseline;
@@ -18,7 +18,7 @@ mod exact_test;
 mod exemptions;
 pub mod history;
 pub mod hold;
-mod previous_release;
+pub mod previous_release;
 pub mod sequential_test;
 pub mod symptom;
 #[cfg(test)]

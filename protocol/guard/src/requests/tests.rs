@@ -6,12 +6,14 @@ mod false_alarms;
 use core::ops::Range;
 
 use super::baseline::baseline_requests;
-use super::comparison::{ComparisonResult, ReleaseComparison};
+use super::comparison::{Rates, ReleaseComparison};
 use super::history::{CounterId, RequestHistory, RequestObservation};
-use super::hold::{HoldStatus, HoldTimers};
+use super::hold::HoldTimers;
 use super::sequential_test::Certainty;
 use crate::Deployment;
+use crate::findings::{Findings, Proof, Suspicion};
 use crate::request_counts::{Details, RequestCount};
+use crate::verdict::Evidence;
 use baton_base::id::{LogIndex, NodeId, ReleaseId, RevisionId, RolloutId};
 use baton_base::slot::Slot;
 
@@ -26,7 +28,7 @@ fn failed_of(failed: u64, total: u64) -> RequestCount {
 /// second.
 type Stretch = (Range<u8>, Deployment, Range<u64>, u64);
 
-fn compare(stretches: &[Stretch]) -> ComparisonResult {
+fn compare(stretches: &[Stretch]) -> Rates {
     let mut history = RequestHistory::default();
     for (nodes, release, seconds, failed) in stretches {
         for (node, second) in
@@ -43,7 +45,7 @@ fn compare(stretches: &[Stretch]) -> ComparisonResult {
         from_second: 0,
         redirects_are_intended: false,
     }
-    .run()
+    .rates()
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn client_errors_count_only_if_they_dominate_and_were_rare() {
             from_second: 0,
             redirects_are_intended: false,
         }
-        .run()
+        .rates()
         .certainty()
     };
     assert_eq!([judged(100, 0), judged(60, 10)], [Certainty::Worse; 2]);
@@ -92,7 +94,7 @@ fn compare_quiet_site(
     pause: u64,
     new: impl Fn(u64) -> RequestCount,
     old: RequestCount,
-) -> ComparisonResult {
+) -> Rates {
     let mut history = RequestHistory::default();
     for second in 0..seconds {
         let turn = |offset, count| if second % pause == offset { count } else { failed_of(0, 0) };
@@ -108,7 +110,7 @@ fn compare_quiet_site(
         from_second: 0,
         redirects_are_intended: redirects_are_meant,
     }
-    .run()
+    .rates()
 }
 
 #[test]
@@ -140,11 +142,15 @@ fn successes_end_a_suspicion_and_waiting_does_not() {
         [burst(2).certainty(), burst(5).certainty()],
         [Certainty::Suspect, Certainty::Alike]
     );
-    let (mut hold, suspect) = (HoldTimers::default(), burst(2));
-    assert_eq!(
-        [0, 89, 90].map(|it| hold.update(it, suspect)),
-        [HoldStatus::Wait, HoldStatus::Wait, HoldStatus::Expired]
-    );
+    let evidence = Evidence::Probes { failure: None };
+    let suspicion = Suspicion { certainty: burst(2).certainty(), proof: Proof::None, evidence };
+    let findings = Findings { suspicions: vec![suspicion], ..Findings::default() };
+    let mut hold = HoldTimers::default();
+    let states = [0, 89, 90].map(|second| {
+        hold.update(second, &findings);
+        (hold.holds(&findings), hold.is_expired(&findings))
+    });
+    assert_eq!(states, [(true, false), (true, false), (true, true)]);
 }
 
 #[test]
@@ -196,7 +202,7 @@ fn scanner_on_the_first_server_causes_no_rollback() {
         from_second: 0,
         redirects_are_intended: false,
     }
-    .run();
+    .rates();
     assert_eq!(compared.certainty(), Certainty::Alike);
 }
 

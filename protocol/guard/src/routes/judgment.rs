@@ -6,9 +6,11 @@
 use super::history::{KNOWN_SUCCESSES_MIN, RouteEntry, RouteHistory};
 use super::streak::{RequestTally, RouteRecord, RouteSample};
 use crate::Deployment;
+use crate::findings::{Proof, Suspicion};
 use crate::requests::history::{RequestHistory, Second};
 use crate::requests::sequential_test::Certainty;
 use crate::requests::symptom::Symptom;
+use crate::verdict::Evidence;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 
@@ -26,27 +28,11 @@ pub const CERTAIN_ALONE_STREAK_MIN: usize = 8;
 /// Failures of other routes within this margin around a streak indicate an outage.
 const OUTAGE_MARGIN_SECONDS: u64 = 1;
 
-/// How strongly one failing route, or the failing visits of the real site, speak against a release.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StreakAssessment {
-    pub certainty: Certainty,
-    pub control: ControlResult,
-}
-
-/// How the previous release has handled the same requests since the new release began to fail them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ControlResult {
-    /// The previous release had no success between two of the failures.
-    #[default]
-    Missing,
-    /// The previous release had a success between two of the failures.
-    Works,
-}
-
 /// Route that speaks against a release.
 #[derive(Clone, Debug)]
 pub struct BrokenRoute {
-    pub assessment: StreakAssessment,
+    pub certainty: Certainty,
+    proof: Proof,
     /// Second and server of the last failure.
     pub last_failure: (Second, NodeId),
     is_unserved: bool,
@@ -68,25 +54,31 @@ pub struct RouteComparison<'a> {
     pub from_second: Second,
 }
 
-impl StreakAssessment {
-    /// Assesses a streak of `length` seconds that has the probability `chance`. `successes` counts
-    /// the seconds within the streak in which the previous release served.
-    pub fn new(length: usize, chance: f64, successes: usize, is_alone: bool) -> Self {
-        let certain_length_min = match successes {
-            2.. => CERTAIN_STREAK_MIN,
-            0 if !is_alone => usize::MAX,
-            _ => CERTAIN_ALONE_STREAK_MIN,
-        };
-        let certainty = match chance {
-            ..=CERTAIN_P_MAX if length >= certain_length_min => Certainty::Worse,
-            ..=SUSPECT_P_MAX if length >= SUSPECT_STREAK_MIN => Certainty::Suspect,
-            ..=DOUBTFUL_P_MAX => Certainty::Doubtful,
-            _ => Certainty::Alike,
-        };
-        Self {
-            certainty,
-            control: if successes > 0 { ControlResult::Works } else { ControlResult::Missing },
-        }
+/// Assesses a streak of `length` seconds that has the probability `chance`. `successes` counts
+/// the seconds within the streak in which the previous release served.
+pub fn assess_streak(
+    length: usize,
+    chance: f64,
+    successes: usize,
+    is_alone: bool,
+) -> (Certainty, Proof) {
+    let certain_length_min = match successes {
+        2.. => CERTAIN_STREAK_MIN,
+        0 if !is_alone => usize::MAX,
+        _ => CERTAIN_ALONE_STREAK_MIN,
+    };
+    let certainty = match chance {
+        ..=CERTAIN_P_MAX if length >= certain_length_min => Certainty::Worse,
+        ..=SUSPECT_P_MAX if length >= SUSPECT_STREAK_MIN => Certainty::Suspect,
+        ..=DOUBTFUL_P_MAX => Certainty::Doubtful,
+        _ => Certainty::Alike,
+    };
+    (certainty, if successes > 0 { Proof::ClearCut } else { Proof::None })
+}
+
+impl From<BrokenRoute> for Suspicion {
+    fn from(route: BrokenRoute) -> Self {
+        Self { certainty: route.certainty, proof: route.proof, evidence: Evidence::Route(route) }
     }
 }
 
@@ -94,7 +86,7 @@ impl BrokenRoute {
     /// Whether the release has failed the route from its first request on. A single request that a
     /// user abandons is not enough.
     pub fn has_never_worked(&self) -> bool {
-        self.is_unserved && (!self.has_hung || self.assessment.certainty >= Certainty::Suspect)
+        self.is_unserved && (!self.has_hung || self.certainty >= Certainty::Suspect)
     }
 
     /// Describes the failures. `new_version` names the release, and `old_version` names the
@@ -112,7 +104,7 @@ impl BrokenRoute {
             String::new()
         };
         let meanwhile = old_version
-            .filter(|_| self.assessment.control == ControlResult::Works)
+            .filter(|_| self.proof == Proof::ClearCut)
             .map(|old| format!(", and {old} still serves it"))
             .unwrap_or_default();
         let past_total = before.served.saturating_add(before.failed);
@@ -137,7 +129,7 @@ impl RouteComparison<'_> {
             routes().filter_map(|(name, route)| self.judge(name, route, 1.0 + flaky_count as f64));
         broken_routes
             .filter(is_relevant)
-            .max_by_key(|broken| (broken.assessment, broken.failed_count))
+            .max_by_key(|broken| (broken.certainty, broken.proof, broken.failed_count))
     }
 
     fn past_tally(self, route: &RouteEntry) -> RequestTally {
@@ -199,14 +191,11 @@ impl RouteComparison<'_> {
             length
         };
         // The hangs of a cold instance can only raise a doubt.
-        let assessment = StreakAssessment::new(
-            length,
-            chance(length.max(1), failure_rate_floor),
-            successes,
-            is_alone,
-        );
-        (assessment.certainty > Certainty::Alike).then(|| BrokenRoute {
-            assessment,
+        let (certainty, proof) =
+            assess_streak(length, chance(length.max(1), failure_rate_floor), successes, is_alone);
+        (certainty > Certainty::Alike).then(|| BrokenRoute {
+            certainty,
+            proof,
             last_failure: (last_failure.at, last_failure.node),
             is_unserved: record.total.served == 0,
             route: name.to_owned(),

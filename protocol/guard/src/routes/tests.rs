@@ -52,7 +52,7 @@ fn certainty_after(before: &str, outcomes: &str) -> Certainty {
         candidate: RELEASES[1],
         from_second: 60,
     };
-    comparison.worst(|_| true).map_or(Alike, |broken| broken.assessment.certainty)
+    comparison.worst(|_| true).map_or(Alike, |broken| broken.certainty)
 }
 
 #[test]
@@ -99,5 +99,5 @@ fn a_route_stays_broken_however_long_both_releases_have_failed_it() {
     let broken =
         RouteComparison { history, previous: None, candidate: RELEASES[1], from_second: 0 }
             .worst(|_| true);
-    assert_eq!(broken.map(|broken| broken.assessment.certainty), Some(Worse));
+    assert_eq!(broken.map(|broken| broken.certainty), Some(Worse));
 }

@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::gate::{GatedStage, GatedStages};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, Round};
-use baton_base::limits::REASON_BYTES_MAX;
-use baton_base::text;
 use baton_base::time::Instant;
+use baton_guard::gates::GateResult;
 
 /// Pause between two measurements of a gate.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,35 +30,6 @@ pub struct GateMeasurement {
     pub age: Duration,
     /// Unique among this node's measurements.
     pub number: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
-pub enum GateResult {
-    #[display("passed: {finding}")]
-    Passed {
-        /// Description of what was found.
-        finding: String,
-    },
-    #[display("failed: {finding}")]
-    Failed {
-        /// Description of what was found.
-        finding: String,
-    },
-    /// Nothing was found that speaks for or against the release.
-    #[display("inconclusive: {reason}")]
-    Inconclusive { reason: String },
-}
-
-impl GateResult {
-    /// Shortens the description, so that it fits into a report.
-    fn shortened(self) -> Self {
-        let shorten = |text: String| text::shorten(&text, REASON_BYTES_MAX);
-        match self {
-            Self::Passed { finding } => Self::Passed { finding: shorten(finding) },
-            Self::Failed { finding } => Self::Failed { finding: shorten(finding) },
-            Self::Inconclusive { reason } => Self::Inconclusive { reason: shorten(reason) },
-        }
-    }
 }
 
 /// Progress of one gate on this node, as reported.

@@ -70,13 +70,14 @@ use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{ObjectId, WantedObject};
 use baton_release::header::ReadHeader as _;
 
+use baton_guard::gates::GateResult;
 use baton_traffic::balancer::reading::{BalancerReading, BalancerStatus, TrafficUpdate};
 use baton_traffic::visit::real_site::{SiteVisitRequest, SiteVisitResult, SiteVisits};
 use baton_traffic::visit::{BalancerSite, VisitMessage};
 use controller::withdrawal::ServiceUsage;
 use controller::{ControllerContext, ControllerOutput, ServiceAction, ServiceController};
 use desired_state::DesiredState;
-use gates::{GateMeasurement, GateMonitor, GateResult};
+use gates::{GateMeasurement, GateMonitor};
 use handshake::HolderOutput;
 use jobs::{JobAction, JobHolder, JobOutput, LeftoverProcesses};
 use journal::Journal;

@@ -19,6 +19,7 @@ use crate::cluster::task::{RolloutTask, TaskOutcome};
 use baton_base::codec::Field;
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
+use baton_guard::record::ErrorRecord;
 use baton_guard::request_counts::RequestCount;
 use baton_spec::intended::IntendedResponses;
 use baton_traffic::visit::BalancerSite;
@@ -83,55 +84,6 @@ pub enum RouteCoverage {
         #[serde(rename = "stalled")]
         stalled_requests: u32,
     },
-}
-
-/// Requests by which the error guard judges a release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErrorRecord {
-    /// Requests to the group in the minutes before the rollout.
-    #[serde(rename = "before")]
-    pub before_rollout: RequestCount,
-    /// Requests to the previous release during the rollout.
-    #[serde(rename = "previous")]
-    pub previous_release: RequestCount,
-    /// Requests to the release.
-    pub release: RequestCount,
-    pub result: GuardResult,
-}
-
-/// A release is clearly slower if its typical response takes this many times as long, and at least
-/// `SLOWDOWN_MS_MIN` longer. Each release needs `TIMED_REQUESTS_MIN` responses.
-const SLOWDOWN_FACTOR: u64 = 3;
-const SLOWDOWN_MS_MIN: u64 = 100;
-const TIMED_REQUESTS_MIN: u64 = 20;
-
-impl ErrorRecord {
-    /// Returns the typical milliseconds before and with the release, if it is clearly slower.
-    pub fn slowdown(self) -> Option<(u64, u64)> {
-        let typical = |count: RequestCount| {
-            (count.served >= TIMED_REQUESTS_MIN).then(|| count.typical_milliseconds().unwrap_or(0))
-        };
-        let (before, after) =
-            (typical(self.before_rollout + self.previous_release)?, typical(self.release)?);
-        (after
-            >= before.saturating_mul(SLOWDOWN_FACTOR).max(before.saturating_add(SLOWDOWN_MS_MIN)))
-        .then_some((before, after))
-    }
-}
-
-/// Judgment of the error guard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum GuardResult {
-    /// No balancer counts the requests.
-    Uncounted,
-    /// With so few requests, the guard would not have noticed a release that fails all of them.
-    TooFewRequests,
-    /// The release does not clearly fail more requests than the previous one.
-    Passed,
-    /// The release fails clearly more requests.
-    Failed,
 }
 
 impl Rollout {

@@ -9,7 +9,6 @@ use crate::cluster::ClusterState;
 use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection, RolloutOperation};
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::{Group, GroupMember};
-use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::rollout_lifecycle::begin_attempt;
 use crate::cluster::settings::SettingsCommand;
@@ -19,6 +18,7 @@ use crate::cluster::task::TaskOutcome;
 use baton_base::id::{GroupName, NodeId, RolloutId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
+use baton_guard::record::GuardResult;
 
 /// What to do with a command whose goal the active rollout already has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

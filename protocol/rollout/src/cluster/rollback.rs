@@ -13,10 +13,10 @@ use crate::cluster::cap::{CapError, has_room};
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::health::AlarmKind;
-use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{GroupName, NodeId, RolloutId};
 use baton_base::mutant::{self, Mutant};
+use baton_guard::record::GuardResult;
 
 /// Upper bound on `min_healthy` during a rollback. It is long enough to catch a process that dies
 /// just after its start.

@@ -5,13 +5,13 @@
 
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
-use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::fix::Fix;
 use crate::problem::{Problem, ProblemKind};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
+use baton_guard::record::GuardResult;
 
 impl ClusterState {
     /// Returns whether the active rollout is a rollback that the visit and the error guard judge.

@@ -11,7 +11,7 @@ use crate::cluster::command::{
 };
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::{Group, MemberState};
-use crate::cluster::observations::{GuardResult, RolloutObservations};
+use crate::cluster::observations::RolloutObservations;
 use crate::cluster::permit::Permit;
 use crate::cluster::release::RegisteredRelease;
 use crate::cluster::rollback::RollbackLimits;
@@ -25,6 +25,7 @@ use baton_base::level::Level;
 use baton_base::limits::ROLLOUT_HISTORY;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
+use baton_guard::record::GuardResult;
 use baton_release::trust::release::ReleaseError;
 
 /// A request to restart a group, or one of its members.

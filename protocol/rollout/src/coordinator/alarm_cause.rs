@@ -5,10 +5,10 @@
 
 use super::alarms::AlarmCheck;
 use crate::cluster::health::{AlarmCause, AlarmKind, BLAME_WINDOW_SECS};
-use crate::cluster::observations::GuardResult;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
 use baton_guard::Deployment;
+use baton_guard::record::GuardResult;
 use baton_guard::request_counts::RequestCount;
 use baton_guard::requests::history::{HISTORY_SECONDS, second};
 use baton_guard::requests::sequential_test::is_material_difference;

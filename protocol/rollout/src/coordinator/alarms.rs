@@ -289,7 +289,7 @@ impl AlarmCheck<'_> {
         let candidate = self.group.deployment(self.group.stable?);
         let comparison = RouteComparison { history, candidate, previous: None, from_second };
         let is_ongoing = |route: &BrokenRoute, min_certainty| {
-            route.assessment.certainty >= min_certainty
+            route.certainty >= min_certainty
                 && second(self.now) < route.last_failure.0 + BLAME_WINDOW_SECS
         };
         let route_broken_by_change = self.group.last_change().and_then(|rollout| {

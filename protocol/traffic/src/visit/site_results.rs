@@ -6,12 +6,12 @@ use crate::visit::real_site::ServingRelease;
 use crate::visit::{FRONT_PAGE, VisitResponse, VisitResult};
 use baton_base::id::NodeId;
 use baton_base::text;
+use baton_guard::findings::Suspicion;
 use baton_guard::requests::history::Second;
 use baton_guard::requests::sequential_test::Certainty;
-use baton_guard::routes::judgment::{
-    CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN, StreakAssessment,
-};
+use baton_guard::routes::judgment::{CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN, assess_streak};
 use baton_guard::routes::streak::{RequestTally, RouteRecord, RouteSample};
+use baton_guard::verdict::Evidence;
 use baton_spec::intended::IntendedResponses;
 
 /// Maximum bytes of a fault that a reason quotes.
@@ -52,7 +52,7 @@ impl SiteVisitResults {
         (at, node): (Second, NodeId),
         visits: &[(ServingRelease, VisitResult)],
         intended: &IntendedResponses,
-        has_name: bool,
+        uses_public_host_name: bool,
     ) {
         let visits_on = |wanted_release| {
             visits
@@ -73,8 +73,7 @@ impl SiteVisitResults {
             .for_each(|visit| self.is_rate_limited = visit.front_page_status() == Some(429));
         let Some(reference) = &self.reference else { return };
         let fault_of = |visit| {
-            SiteComparison { baseline: reference, intended, uses_public_host_name: has_name }
-                .fault(visit)
+            SiteComparison { baseline: reference, intended, uses_public_host_name }.fault(visit)
         };
         let sample = |has_failed: bool| RouteSample {
             at,
@@ -108,15 +107,15 @@ impl SiteVisitResults {
         self.old_release.is_failing()
     }
 
-    /// Assesses the failures from the second `from` on, and returns the last fault too. `is_alone`
-    /// means that no old server is left.
-    pub fn assess(&self, from: Second, is_alone: bool) -> Option<(StreakAssessment, &str)> {
+    /// Assesses the failures from the second `from` on. `is_alone` means that no old server is
+    /// left.
+    pub fn assess(&self, from: Second, is_alone: bool) -> Option<Suspicion> {
         let streak = Vec::from_iter(self.new_release.streak(from));
         if self.old_release.shares_failures(streak.last()?.at) {
             return None;
         }
         let successes = self.old_release.successes_between(streak.last()?.at, streak.first()?.at);
-        let assessment = StreakAssessment::new(
+        let (certainty, proof) = assess_streak(
             streak.len(),
             self.old_release.total.chance_of_streak(streak.len(), 0.0),
             successes,
@@ -129,9 +128,7 @@ impl SiteVisitResults {
             SUSPECT_STREAK_MIN.. => Certainty::Suspect,
             _ => Certainty::Doubtful,
         };
-        Some((
-            StreakAssessment { certainty: assessment.certainty.max(min_certainty), ..assessment },
-            &self.last_fault,
-        ))
+        let evidence = Evidence::RealSite { fault: self.last_fault.clone() };
+        Some(Suspicion { certainty: certainty.max(min_certainty), proof, evidence })
     }
 }

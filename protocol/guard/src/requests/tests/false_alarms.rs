@@ -2,11 +2,17 @@
 //! requests fail for other reasons.
 
 use core::ops::Range;
+use core::time::Duration;
 
 use super::*;
+use crate::judge::Judge;
+use crate::record::{ErrorRecord, GuardResult};
 use crate::requests::hold::CONTROLS_MAX;
 use crate::routes::counts::{RequestOutcome, RouteCount};
+use crate::trial::{Processes, Requests, Server, Stakes, Trial};
+use crate::verdict::{Blame, Need, Verdict};
 use baton_base::rng::Rng;
+use baton_base::time::Instant;
 
 /// Seconds before the rollout, seconds to drain a server, and seconds to prove it ready.
 const BASELINE_SECONDS: u64 = 60;
@@ -182,8 +188,8 @@ fn roll_out(seed: u64, routes: u64, fault: Fault) -> RolloutResult {
     let mut routes = Routes::random(&mut route_rng, routes);
     // The release of each server, and the second in which its update began.
     let mut servers = vec![(OLD, None); scenario.servers.into()];
-    let (mut moving, mut before, mut hold, mut turn, mut controls) =
-        (None, None, HoldTimers::default(), 0, 0);
+    let (mut moving, mut before, mut judge, mut turn, mut controls) =
+        (None, None, Judge::default(), 0, 0);
     for second in 0.. {
         let age = |server: u8| {
             servers[usize::from(server)].1.map_or(Some(u64::MAX), |began: u64| {
@@ -215,50 +221,63 @@ fn roll_out(seed: u64, routes: u64, fault: Fault) -> RolloutResult {
         if second + 1 < BASELINE_SECONDS {
             continue;
         }
-        if moving
-            .take_if(|server| age(*server) >= Some(PROOF_SECONDS - 1))
-            .is_some_and(|server| servers[usize::from(server)].0 == OLD)
-        {
-            hold = HoldTimers::with_control(second);
-        }
-        let before =
+        moving.take_if(|server| age(*server) >= Some(PROOF_SECONDS - 1));
+        let before_rollout =
             *before.get_or_insert_with(|| baseline_requests(&history.series(0, |_, _| true)));
-        let comparison = ReleaseComparison {
-            history: &history,
+        let at = |second| Instant::ZERO.after(Duration::from_secs(second));
+        let server = |number| Server {
+            node: NodeId([number; 32]),
+            is_reachable: true,
+            is_updated: false,
+            runs_other_release: false,
+            fails_probe_since: None,
+            worker_failure: None,
+            has_worker_crashed: false,
+        };
+        let result = GuardResult::TooFewRequests;
+        let trial = Trial {
+            now: at(second),
+            rollout: RolloutId::default(),
+            started_at: at(BASELINE_SECONDS),
             candidate: NEW,
-            previous: OLD,
-            requests_before: before,
-            from_second: BASELINE_SECONDS,
-            redirects_are_intended: false,
+            baseline: Some(OLD),
+            failure: None,
+            suspicions: Vec::new(),
+            processes: Processes {
+                servers: (0..scenario.servers).map(server).collect(),
+                ..Processes::default()
+            },
+            requests: Requests {
+                history: Some(&history),
+                from_second: BASELINE_SECONDS,
+                record: Some(ErrorRecord { before_rollout, result, ..ErrorRecord::default() }),
+                awaits_control: moving.is_some_and(|it| servers[usize::from(it)].0 == OLD),
+                ..Requests::default()
+            },
         };
-        let result = ComparisonResult {
-            worst_route: comparison
-                .worst_route(second)
-                .map(|broken| broken.assessment)
-                .unwrap_or_default(),
-            ..comparison.run()
-        };
-        let status = hold.update(second, result);
         let old = (0..scenario.servers).find(|server| servers[usize::from(*server)].0 == OLD);
+        let stakes = Stakes {
+            has_time: false,
+            is_rollback_free: false,
+            may_roll_back_unproven: old.is_none(),
+            can_have_control: true,
+        };
+        judge.observe(&trial);
         let failures = |server: &u8| {
             history
                 .seconds((NodeId([*server; 32]), NEW), second - 10)
                 .map(|(_, count)| count.failed)
                 .sum::<u64>()
         };
-        let (server, release) = match (status, old) {
-            _ if result.is_proven(status == HoldStatus::Expired) => {
-                return RolloutResult::RolledBack;
-            }
-            (HoldStatus::Expired, None) => return RolloutResult::RolledBack,
-            (HoldStatus::Expired, Some(_)) => return RolloutResult::Paused,
-            (HoldStatus::Wait, None)
-                if controls < CONTROLS_MAX && hold.needs_control(second, result) =>
-            {
+        let (server, release) = match (judge.verdict(&trial, stakes), old) {
+            (Verdict::Fail(Blame::Candidate, _), _) => return RolloutResult::RolledBack,
+            (Verdict::Fail(..), _) => return RolloutResult::Paused,
+            (Verdict::Wait(Need::ControlServer(_)), None) if controls < CONTROLS_MAX => {
                 controls += 1;
                 (moving.or((0..scenario.servers).max_by_key(failures)).unwrap(), OLD)
             }
-            _ if status == HoldStatus::Wait || moving.is_some() => continue,
+            (Verdict::Wait(_), _) => continue,
+            _ if moving.is_some() => continue,
             (_, Some(next)) => (next, NEW),
             (_, None) => break,
         };

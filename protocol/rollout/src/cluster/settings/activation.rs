@@ -124,7 +124,7 @@ impl Group {
     }
 
     /// Attaches the pending changes to the rollout that `command` has just created. A rollback
-    /// takes none, because it must not fail. An earlier rollout may have left the revision `last`
+    /// takes none, because it must not fail. An earlier rollout may have left `last_revision`
     /// on some servers.
     pub(in crate::cluster) fn attach_pending_settings(
         &mut self,

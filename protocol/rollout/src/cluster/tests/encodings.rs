@@ -7,8 +7,9 @@ use super::*;
 fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     use crate::cluster::health::CrashReport;
     use crate::cluster::health::{AlarmKind, HealthRecord};
-    use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations};
+    use crate::cluster::observations::RolloutObservations;
     use crate::cluster::rollback::{RollbackLimits, RollbackLimitsCommand};
+    use baton_guard::record::{ErrorRecord, GuardResult};
     use baton_guard::request_counts::RequestCount;
 
     let mut mesh = TestCluster::new(3, "1");

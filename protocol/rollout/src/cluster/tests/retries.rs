@@ -2,11 +2,12 @@
 
 use super::*;
 use crate::cluster::cap::CapError;
-use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations, RouteCoverage};
+use crate::cluster::observations::{RolloutObservations, RouteCoverage};
 use crate::cluster::rollout::Rollout;
 use crate::cluster::settings::SettingsCommand;
 use crate::cluster::settings::definition::{DefineGroup, GroupDefinition};
 use crate::cluster::task::TaskOutcome;
+use baton_guard::record::{ErrorRecord, GuardResult};
 use baton_guard::routes::counts::{RequestOutcome, RouteCount};
 use baton_mesh::trust::credential::Permission;
 use baton_spec::task::TaskTime;

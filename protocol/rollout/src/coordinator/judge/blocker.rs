@@ -403,6 +403,22 @@ impl<'a> RolloutEvaluation<'a> {
         let description = text::shorten(&description, DESCRIPTION_BYTES_MAX);
         format!("{} is {description}{exclusion}", self.node_name(node))
     }
+
+    /// Describes a server that is ready on the release, but to which a balancer cannot connect.
+    pub(super) fn connection_blocker(self) -> Option<String> {
+        if self.group.is_rolling_back() {
+            return None;
+        }
+        let has_release = |node: &NodeId| {
+            self.service(*node)
+                .is_some_and(|service| service.condition_on(self.rollout.release).is_some())
+        };
+        let mut updated_servers =
+            self.group.counted_members().chain(self.new_members()).filter(has_release);
+        updated_servers.find_map(|node| {
+            self.reports.describe_failed_check(self.now, self.cluster, self.name, node)
+        })
+    }
 }
 
 /// Joins the first few of `items` and the number of the others; `None` if there are none.

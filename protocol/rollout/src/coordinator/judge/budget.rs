@@ -8,7 +8,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::cap::CapRule;
 use crate::cluster::group::Group;
 use crate::cluster::permit::PermitKind;
-use baton_base::id::{NodeId, ZoneName};
+use baton_base::id::{NodeId, ReleaseId, ZoneName};
 
 /// Members of a group that are out of service, updated with each grant.
 #[derive(Debug)]
@@ -26,6 +26,29 @@ pub(super) struct DisruptionBudget<'a> {
 }
 
 impl<'a> RolloutEvaluation<'a> {
+    /// Returns how many more servers may get a permit (the permission to restart) during a shared
+    /// failure. The first one is updated alone, and the last one in the balancer is never taken
+    /// out.
+    pub(super) fn repairs_max(self, target: ReleaseId) -> usize {
+        let Some(outage) = self.reports.outage(self.name).filter(|it| it.is_shared) else {
+            return usize::MAX;
+        };
+        if self.group.counted_members().any(|node| {
+            self.has_arrived(node, target)
+                && self.reports.is_available(self.now, self.cluster, self.name, node)
+        }) {
+            return usize::MAX;
+        }
+        let is_idle = |node: &NodeId| {
+            !outage.keeps_in_balancer(*node)
+                && self.reports.serves_nobody(self.now, self.cluster, self.name, *node)
+        };
+        let can_spare_one = outage.partly_failing.len() > 1
+            || self.can_all_switch_files_to(target)
+            || outage.failing_since.keys().any(is_idle);
+        usize::from(can_spare_one && self.holders().is_empty())
+    }
+
     pub(super) fn budget(self) -> DisruptionBudget<'a> {
         let Self { now, cluster, reports, name, group, .. } = self;
         let cap_rule = cluster.cap_rule(group, true).unwrap_or(CapRule::Cap(0));

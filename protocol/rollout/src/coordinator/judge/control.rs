@@ -2,15 +2,12 @@
 //! release, one server rolls back so that the two can be compared (rule Control of
 //! `docs/safety.md`).
 
-use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
+use super::RolloutEvaluation;
 use crate::cluster::command::{Decision, RolloutVerdict};
 use crate::cluster::permit::Permit;
 use crate::cluster::policy::OnFailure;
-use crate::cluster::rollout::HoldReason;
-use crate::fix::{Fix, explain};
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
-use baton_base::text;
 use baton_guard::requests::history::second;
 use baton_guard::requests::hold::CONTROLS_MAX;
 use baton_spec::task::TaskTime;
@@ -54,10 +51,9 @@ impl<'a> RolloutEvaluation<'a> {
             && self.group.counted_members().count() > 1
     }
 
-    /// Returns the decision that rolls a control server back, if one is due.
-    pub(super) fn start_control(self, progress: &RolloutProgress) -> Option<Decision> {
-        let is_due = progress.guard.needs_control(self.now)
-            && self.rollout.comparison_count < CONTROLS_MAX
+    /// Returns the decision that rolls a control server back, if one may go.
+    pub(super) fn start_control(self) -> Option<Decision> {
+        let is_due = self.rollout.comparison_count < CONTROLS_MAX
             && self.control_permit().is_none()
             && self.can_have_control()
             && self.may_roll_back_unproven();
@@ -84,19 +80,5 @@ impl<'a> RolloutEvaluation<'a> {
             .flat_map(|history| history.seconds((node, self.candidate()), from_second))
             .map(|(_, count)| count.failed)
             .fold(0, u64::saturating_add)
-    }
-
-    /// Pauses the rollout if the previous release does not start on the control server. The servers
-    /// that still serve must not roll back to it.
-    pub(super) fn failed_control(self) -> Option<RolloutVerdict> {
-        let permit = self.control_permit()?;
-        let reason = explain(format!(
-            "requests have failed, so {} went back to {} for a comparison, and is not ready there: {}\nDeploy a correction. To go on with {}",
-            self.node_name(permit.node),
-            self.cluster.version_of(self.rollout.previous?),
-            text::shorten(permit.failure()?, SERVICE_OUTPUT_BYTES_MAX),
-            self.cluster.version_of(self.rollout.release),
-        ));
-        Some(HoldReason::Other.pause(reason.suggest(": ", Fix::resume(self.name))))
     }
 }

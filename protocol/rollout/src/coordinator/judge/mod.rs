@@ -14,36 +14,32 @@
 //! - `blocker`: why a rollout does not move
 //! - `tasks`: which server runs the next task of the release
 //! - `preparation`: whether all servers have the release's static files, and room for it
-//! - `error_guard`, `guard_messages`: whether the release fails requests, and the messages about
-//!   that
-//! - `broken_previous`: no rollback to a release that a task has broken
+//! - `trial`, `verdict`, `sentences`: what the guard sees, what follows from its verdict, and why
 //! - `control`: rolls one server back for comparison
-//! - `shared_failure`, `visit`: failures that the release has not caused
-//! - `failure`: whether the release has failed, so that the rollout rolls back or pauses
-//! - `gates`: whether the rollout may advance to the next stage
+//! - `soak`: whether the rollout may advance to the next stage
+//! - `records`: the observations that the log keeps
 
 mod blocker;
 mod blue_green;
-mod broken_previous;
 mod budget;
 mod canary;
 mod control;
-mod error_guard;
-mod failure;
-mod gates;
-mod guard_messages;
 mod pace;
 mod preparation;
 mod progress;
+mod records;
 mod rollback;
 mod rolling;
-mod shared_failure;
+mod sentences;
+mod soak;
 mod start_times;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod visit;
+mod trial;
+mod verdict;
 
+use core::ops::ControlFlow;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +47,6 @@ use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
 use crate::cluster::ClusterState;
 use crate::cluster::command::{Decision, RolloutDirection, RolloutVerdict};
 use crate::cluster::group::{Group, MemberState};
-use crate::cluster::health::log_hint;
 use crate::cluster::observations::RolloutObservations;
 use crate::cluster::permit::{Permit, PermitKind};
 use crate::cluster::policy::RolloutStrategy;
@@ -59,12 +54,12 @@ use crate::cluster::rollout::{HoldReason, Rollout, RolloutPhase};
 use crate::cluster::settings::consistency::Inconsistency;
 use crate::coordinator::health_reports::HealthReports;
 use crate::coordinator::maintenance::unreachable_voters;
-use crate::fix::Explanation;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::time::Instant;
+use baton_guard::verdict::{Blame, Verdict};
 use baton_spec::task::TaskTime;
 
 use progress::ProgressSnapshot;
@@ -91,9 +86,11 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the decision that is due now, if any.
     pub fn judge(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let mut decision = self.decide(progress)?;
-        if let Some(verdict @ RolloutVerdict::Rollback { .. }) = &mut decision.verdict {
-            *verdict = self.keep_better_release(progress, verdict.clone());
-            decision.observations = self.observations(progress, decision.verdict.as_ref());
+        if let Some(RolloutVerdict::Rollback { reason }) = &decision.verdict
+            && let Some(pause) = self.keep_better_release(progress, reason)
+        {
+            decision.observations = self.observations(progress, Some(&pause));
+            decision.verdict = Some(pause);
         }
         Some(decision)
     }
@@ -101,112 +98,29 @@ impl<'a> RolloutEvaluation<'a> {
     fn decide(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress.start(self.now, self.rollout);
         progress.pace.update(self.now, &self.permits().map(|permit| permit.id).collect_set());
+        let has_outage = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
         if !self.rollout.may_start() {
-            return self.resume_after_recovery().or_else(|| self.judge_during_approval(progress));
+            // An approval can take all night, and the release has traffic in the meantime.
+            let resumption = self.resume_after_recovery();
+            if resumption.is_some() || !self.rollout.awaits_approval() || has_outage {
+                return resumption;
+            }
+        } else if self.rollout.hold_reason() == Some(HoldReason::SharedFailure) {
+            let is_over = !has_outage && !progress.awaits_first_reports(self.now);
+            return is_over.then(|| self.decision_with(RolloutVerdict::Retry(())));
+        } else if let Some(evidence) = self.shared_failure() {
+            return Some(self.decision_with(self.on_failure(Blame::Both, &evidence)));
         }
-        if self.is_interrupted() {
-            return self.wait_out_shared_failure(progress);
-        }
-        self.compare_requests(progress);
-        let decision = if self.rollout.is_rolling_back() {
-            self.judge_rollback(progress)
-        } else {
-            self.judge_forward(progress)
+        let verdict = self.verdict(progress);
+        let decision = match self.rollout.may_start() {
+            false => self.decide_on(progress, verdict).break_value()?,
+            true if self.rollout.is_rolling_back() => self.judge_rollback(progress),
+            true => self.judge_forward(progress, verdict),
         }?;
         Some(Decision {
             observations: self.observations(progress, decision.verdict.as_ref()),
             ..decision
         })
-    }
-
-    /// Judges a release whose next stage awaits approval. That can take all night, and the release
-    /// has traffic in the meantime.
-    fn judge_during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        let is_shared = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
-        if !self.rollout.awaits_approval() || is_shared {
-            return None;
-        }
-        self.compare_requests(progress);
-        let verdict =
-            self.persistent_failure_verdict(progress).or_else(|| self.too_many_errors(progress))?;
-        let decision = self.decide_against_release(progress, verdict)?;
-        Some(Decision {
-            observations: self.observations(progress, decision.verdict.as_ref()),
-            ..decision
-        })
-    }
-
-    /// Returns the decision with this verdict against the release. Returns `None` for a short while
-    /// if the failure may still turn out to be shared.
-    fn decide_against_release(
-        self,
-        progress: &mut RolloutProgress,
-        verdict: RolloutVerdict,
-    ) -> Option<Decision> {
-        (!self.is_failure_spreading() || progress.has_deferred_long_enough(self.now))
-            .then(|| self.decision_with(verdict))
-    }
-
-    /// Returns the observations that are stored in the log with a decision.
-    fn observations(
-        self,
-        progress: &RolloutProgress,
-        verdict: Option<&RolloutVerdict>,
-    ) -> RolloutObservations {
-        let is_ending = matches!(verdict, Some(RolloutVerdict::Done | RolloutVerdict::RolledBack));
-        let behind = self.rollout.target().filter(|_| is_ending).map(|target| {
-            self.cluster
-                .pending_members(self.group, target)
-                .chain(self.absent_without(target))
-                .chain(self.new_members().filter(|node| self.is_unreachable(*node)))
-                .collect_set()
-        });
-        RolloutObservations {
-            // `RolloutVerdict::Compare` only starts a comparison, so there is no result to record
-            // yet.
-            error_record: progress
-                .guard
-                .record
-                .filter(|_| !matches!(verdict, Some(RolloutVerdict::Compare(_)))),
-            front_page_status: self
-                .reports
-                .site_check(self.name)
-                .and_then(|site_check| site_check.results.front_page())
-                .or(self.rollout.observations.front_page_status),
-            route_coverage: (verdict == Some(&RolloutVerdict::Done))
-                .then(|| self.coverage(progress))
-                .flatten(),
-            has_failed: matches!(verdict, Some(RolloutVerdict::Pause { hold, .. }) if *hold != Some(HoldReason::Approval))
-                || self.has_shared_page_failure(),
-            unreachable_servers: behind.unwrap_or_default(),
-            can_switch_files: verdict == Some(&RolloutVerdict::Done)
-                && (self.redeploys_current_files()
-                    || self.can_all_switch_files_to(self.rollout.release)),
-            request_hiding_config_line: self.reports.uncounted_reason(
-                self.now,
-                self.cluster,
-                (self.name, self.group),
-            ),
-            broken_previous: progress.guard.previous.broken,
-            missing_routes: match verdict {
-                Some(RolloutVerdict::Done) => self.missing_routes(),
-                _ => Vec::new(),
-            },
-            are_redirects_intended: self.redirects_are_intended(),
-            site: self.reports.site(self.name, self.group),
-        }
-    }
-
-    /// Returns the absent members that do not have `release`.
-    fn absent_without(self, release: ReleaseId) -> impl Iterator<Item = NodeId> + 'a {
-        let running = move |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
-        self.group.absent_members().filter(move |node| running(node) != Some(release))
-    }
-
-    /// Whether the rollout deploys the files that are already in service. It can then end before
-    /// any server has heard of it.
-    fn redeploys_current_files(self) -> bool {
-        self.group.can_switch_files && self.group.stable == Some(self.rollout.release)
     }
 
     /// Whether at least one server reports, and all that report can change to `release` just by
@@ -228,26 +142,6 @@ impl<'a> RolloutEvaluation<'a> {
             || services.any(|service| {
                 service.release != release && service.files.file_switch_target != release
             })
-    }
-
-    /// Tells the admin where to find the output that explains a failure of the release.
-    fn log_hint(self) -> Explanation {
-        let services = || self.group.present_members().filter_map(|node| self.service(node));
-        // No web server is known to read these files. The output of hooks goes to the daemon's log.
-        if self.group.has_activation()
-            || self.cluster.is_plain(self.rollout.release)
-            || services().any(|it| it.files.has_no_process && it.has_hooks)
-        {
-            return "journalctl -u baton".into();
-        }
-        log_hint(self.name, services().any(|it| it.files.has_no_process))
-    }
-
-    /// Returns the remaining soak time; `None` if the rollout is not soaking.
-    pub fn soak_left(self, progress: &RolloutProgress) -> Option<Duration> {
-        let since = progress.soaks_since(self.rollout.stage)?;
-        let remaining = self.group.policy.soak.checked_sub(self.now.since(since));
-        remaining.filter(|_| self.rollout.phase == RolloutPhase::Forward)
     }
 
     /// Estimates the time until the rollout ends, not counting gates, tasks and approvals.
@@ -277,27 +171,12 @@ impl<'a> RolloutEvaluation<'a> {
         )
     }
 
-    fn judge_forward(self, progress: &mut RolloutProgress) -> Option<Decision> {
+    fn judge_forward(self, progress: &mut RolloutProgress, verdict: Verdict) -> Option<Decision> {
         progress
             .start_times
             .update(self.now, self.permits().map(|permit| permit.node), |it| self.start_state(it));
-        if let Some(verdict) = self.shared_page_verdict() {
-            return Some(self.decision_with(verdict));
-        }
-        if self.has_shared_page_failure() {
-            progress.reset_progress_timer(self.now);
-            return None;
-        }
-        if let Some(verdict) = self
-            .failed_control()
-            .or_else(|| self.failure_verdict(progress))
-            .or_else(|| self.too_many_errors(progress))
-        {
-            return self.decide_against_release(progress, verdict);
-        }
-        if progress.guard.holds_rollout() && !self.rollout.promoted {
-            progress.reset_progress_timer(self.now);
-            return self.start_control(progress);
+        if let ControlFlow::Break(decision) = self.decide_on(progress, verdict) {
+            return decision;
         }
         let target = self.rollout.release;
         let behind = self.awaited_members(target);
@@ -393,7 +272,8 @@ impl<'a> RolloutEvaluation<'a> {
             .any(|node| awaits_reports || self.reports.last_report(node).is_some())
     }
 
-    /// Returns the new members that have been silent for longer than a restart of their daemon takes.
+    /// Returns the new members that have been silent for longer than a restart of their daemon
+    /// takes.
     fn silent_new_members(self) -> BTreeSet<NodeId> {
         let may_leave_out = self.cluster.level() >= Level::EIGHTH
             && self.group.policy.absent_after.duration().is_some();
@@ -405,47 +285,6 @@ impl<'a> RolloutEvaluation<'a> {
             .collect_set()
     }
 
-    /// Advances the stage once all updated servers have served for the soak time without a break,
-    /// and the gates have passed.
-    fn soak(self, progress: &mut RolloutProgress, behind: &BTreeSet<NodeId>) -> Option<Decision> {
-        if let Some(verdict) = self.failed_gate() {
-            return Some(self.decision_with(verdict));
-        }
-        // A server in maintenance says nothing about the release.
-        let arrived = self.group.counted_members().filter(|node| !behind.contains(node));
-        let arrived = arrived.filter(|node| self.cluster.permit_in(self.name, *node).is_none());
-        let release = self.rollout.release;
-        let serves = |node| self.reports.serves(self.now, self.cluster, self.name, node, release);
-        let mut arrived = arrived.peekable();
-        if arrived.peek().is_none() || !arrived.all(serves) {
-            progress.stop_soaking();
-            return self.decide_or_block(progress, behind, self.empty_decision());
-        }
-        self.after_soak(progress, RolloutVerdict::Advance)
-    }
-
-    /// Returns the verdict `next_verdict` once the soak is over and the gates have passed, or an
-    /// admin has promoted the rollout.
-    fn after_soak(
-        self,
-        progress: &mut RolloutProgress,
-        next_verdict: RolloutVerdict,
-    ) -> Option<Decision> {
-        if self.is_blocked() {
-            return Some(self.decision_with(RolloutVerdict::Unblock));
-        }
-        if self.rollout.promoted || self.rollout.approved {
-            return Some(self.decision_with(next_verdict));
-        }
-        // The users of a broken previous release should not wait. But a gate needs the soak.
-        let is_urgent =
-            progress.guard.previous.is_no_way_back() && self.group.policy.gates.is_empty();
-        let is_over =
-            progress.has_soaked(self.now, self.rollout.stage, self.group.policy.soak) || is_urgent;
-        let verdict = if is_over { self.judge_gates(progress, next_verdict) } else { None };
-        verdict.map(|verdict| self.decision_with(verdict))
-    }
-
     /// Completes a rollout whose servers are all updated: first the watch period, then the last
     /// tasks. The tasks come after the watch, because they may remove what the previous release
     /// needs.
@@ -454,13 +293,13 @@ impl<'a> RolloutEvaluation<'a> {
             return self.decide_or_block(progress, &BTreeSet::new(), self.empty_decision());
         }
         progress.all_updated_at.get_or_insert(self.now);
-        if let Some(verdict) = self.settle_tolerated_fault(progress) {
-            return Some(self.decision_with(verdict));
+        if let Some(fault) = progress.judge.settle_tolerated_fault() {
+            let reason = self.describe(Blame::Candidate, &fault);
+            return Some(self.decision_with(self.roll_back_or_pause(reason)));
         }
         if self.watch_left(progress).is_some()
             || self.awaits_real_site()
-            || self.is_relapsing()
-            || progress.worker_crash.is_some()
+            || progress.judge.has_open_fault()
             || self.is_missing_final_reports() && progress.awaits_final_reports(self.now)
         {
             progress.reset_progress_timer(self.now);
@@ -620,8 +459,8 @@ impl<'a> RolloutEvaluation<'a> {
             let verdict = self.is_blocked().then_some(RolloutVerdict::Unblock);
             return Some(Decision { verdict, ..grants });
         }
-        // Only a blocked rollout makes way for the correction. So it is blocked at once, and stays so
-        // while the service merely starts again, as after a restart of its daemon.
+        // Only a blocked rollout makes way for the correction. So it is blocked at once, and stays
+        // so while the service merely starts again, as after a restart of its daemon.
         let has_failed = self.rollout.hold_reason() == Some(HoldReason::StartFailure(()));
         if let Some(reason) = self.start_failure_blocker() {
             return (!has_failed)
@@ -685,6 +524,12 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn service(self, node: NodeId) -> Option<&'a ServiceReport> {
         self.reports.service(self.now, self.cluster, self.name, node)
+    }
+
+    /// Whether a server has proved ready on `release`, and holds no permit.
+    fn has_arrived(self, node: NodeId, release: ReleaseId) -> bool {
+        self.group.members.get(&node).is_some_and(|it| it.running == Some(release))
+            && self.cluster.permit_in(self.name, node).is_none()
     }
 
     fn is_unreachable(self, node: NodeId) -> bool {

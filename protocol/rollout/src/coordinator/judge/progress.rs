@@ -5,7 +5,6 @@
 
 use core::time::Duration;
 
-use super::error_guard::ErrorGuard;
 use super::pace::Pace;
 use super::start_times::StartTimes;
 use crate::agent::controller::probe_failure::SHARED_FAILURE_TIMEOUT;
@@ -13,6 +12,7 @@ use crate::cluster::blue_green::SwitchStep;
 use crate::cluster::rollout::Rollout;
 use baton_base::id::{PermitId, RolloutId, Round};
 use baton_base::time::{Instant, earliest};
+use baton_guard::judge::Judge;
 
 /// How long the end of a rollout waits for reports that reflect its last step. The leader polls
 /// once a second.
@@ -64,9 +64,7 @@ pub struct RolloutProgress {
     blocker_reported_at: Option<Instant>,
     pub(super) start_times: StartTimes,
     pub(super) pace: Pace,
-    pub(super) guard: ErrorGuard,
-    /// First crash of a worker on an updated server: when it was seen, where, and its reason.
-    pub(super) worker_crash: Option<(Instant, baton_base::id::NodeId, String)>,
+    pub(super) judge: Judge,
     /// Time at which all servers ran the release.
     pub(super) all_updated_at: Option<Instant>,
     /// Time since which a verdict against the release waits, because the failure may be shared.

@@ -13,7 +13,6 @@ mod verdicts;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::gates::GateResult;
 use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
 use crate::cluster::cap::Cap;
 use crate::cluster::command::{CloseProof, ClusterCommand, RolloutOperation};
@@ -26,6 +25,7 @@ use crate::cluster::tests::{TestCluster, node};
 use crate::coordinator::{Coordinator, Input, Output};
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
 use baton_base::time::Instant;
+use baton_guard::gates::GateResult;
 use baton_traffic::balancer::reading::{BackendServer, BalancerReading, BalancerStatus, Weighting};
 
 const TERM: Term = Term(5);

@@ -1,8 +1,9 @@
 //! Tests of the gates between two stages of a rollout.
 
 use super::*;
-use crate::agent::gates::{GateReading, GateReadings, GateResult};
+use crate::agent::gates::{GateReading, GateReadings};
 use crate::cluster::policy::OnFailure;
+use baton_guard::gates::GateResult;
 
 impl TestLeader {
     /// Starts a rollout in two stages with this gate, and completes the first stage.
