@@ -37,7 +37,8 @@ impl ScrubOutcome {
                 "no server has sent a sound copy of {service} {version}. If you still have its files: {seed}. Then scrub again"
             )
         } else if let Some(row) = self.rows.iter().find(|row| is_damaged(&row.release)) {
-            format!("the directory on {} is not repaired", row.server)
+            let damage = row.release.damage.as_deref().unwrap_or_default();
+            format!("the directory on {} is not repaired: {damage}", row.server)
         } else {
             return Ok(());
         };
@@ -133,10 +134,20 @@ pub async fn run(
 pub async fn restore_edited_files(
     globals: &GlobalOptions,
     group: &GroupName,
+    timeout: Duration,
 ) -> Result<(), CommandError> {
     let request = ScrubRequest { group: Some(group.clone()), step: None, only_edits: true };
-    let outcome = run(globals, request, None).await?;
-    outcome.check()?;
+    let timed_out = CommandError { message: "their repair continues".into(), exit: Exit::TimedOut };
+    let outcome = tokio::time::timeout(timeout, run(globals, request, None)).await;
+    let outcome = outcome.unwrap_or(Err(timed_out)).and_then(|it| it.check().map(|()| it));
+    let outcome = outcome.map_err(|CommandError { message, exit }| CommandError {
+        message: format!("the release is in service, but its files may be changed: {message}"),
+        exit,
+    })?;
+    for server in &outcome.silent_servers {
+        globals
+            .print_progress(|| format!("{server} does not answer, and has not verified its files"));
+    }
     for ScrubbedRelease { server, release } in &outcome.rows {
         if let Some(damage) = &release.damage {
             globals.print_progress(|| format!("{server} has repaired {damage}. {RESTART_HINT}"));

@@ -208,7 +208,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         && earlier_version.is_some()
         && plain_version(globals, group).await == earlier_version
     {
-        scrub::restore_edited_files(globals, group).await?;
+        scrub::restore_edited_files(globals, group, timeout).await?;
     }
     Ok(exit)
 }
