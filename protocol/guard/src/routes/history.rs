@@ -143,6 +143,13 @@ impl RouteHistory {
         self.routes.uses(route) > 0
     }
 
+    pub fn forget(&mut self, deployment: Deployment) {
+        self.routes.retain(|RouteEntry(records)| {
+            records.retain(|(it, _)| *it != deployment);
+            true
+        });
+    }
+
     pub fn prune(&mut self, now: Second) {
         self.known_route_totals = self
             .known_route_totals

@@ -235,7 +235,16 @@ impl HealthReports {
             cluster.groups().iter().filter(|(_, it)| it.watchers.contains(&watcher))
         {
             let mut history = self.requests.remove(name).unwrap_or_default();
-            history.timeline.track_rollout(second(now), group.active_rollout().map(|it| it.id));
+            let rollout = group.active_rollout();
+            // An undo brings an old revision back. What that has served then says nothing now, as
+            // its password may be revoked.
+            if let Some(rollout) = rollout.filter(|it| history.timeline.rollout != Some(it.id))
+                && rollout.is_settings_only()
+                && group.candidate(rollout) != group.deployment(rollout.release)
+            {
+                history.routes.forget(group.candidate(rollout));
+            }
+            history.timeline.track_rollout(second(now), rollout.map(|it| it.id));
             history.track_revision(group.settings.in_force);
             for (id, server, service) in self.balancer_entries(now, cluster, (name, group), watcher)
             {
@@ -296,7 +305,7 @@ pub fn responding_deployment(
     let is_in_transition =
         |condition: &ServiceCondition| matches!(condition, ServiceCondition::Moving { .. });
     if ports.has_second_port() && slot != service.slot {
-        // Where only the settings change, the spare is counted with those in force.
+        // No report has the revision of a spare.
         let spare = service.spare.as_ref().filter(|_| server.gets_requests)?;
         return Some(group.deployment_on_server(spare.release, RevisionId::UNKNOWN));
     }

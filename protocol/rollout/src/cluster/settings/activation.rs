@@ -77,13 +77,15 @@ impl Group {
     /// Returns the deployment of an instance of `release` on a server that reports `revision`. The
     /// report only decides where both deployments have the same release.
     pub fn deployment_on_server(&self, release: ReleaseId, revision: RevisionId) -> Deployment {
-        let rollout = self.unsettled_rollout().filter(|it| it.release == release);
-        let candidate = rollout.map(|it| (self.candidate(it), it.is_restart));
-        match candidate {
-            Some((candidate, is_restart)) if !is_restart || candidate.revision == revision => {
-                candidate
-            }
-            _ => self.deployment(release),
+        let in_force = self.deployment(release);
+        let Some(rollout) = self.unsettled_rollout().filter(|it| it.release == release) else {
+            return in_force;
+        };
+        match self.candidate(rollout) {
+            candidate if !rollout.is_settings_only() || candidate.revision == revision => candidate,
+            // The rollout takes back settings that never came into force, and this server has them.
+            candidate if candidate == in_force => Deployment { release, revision },
+            _ => in_force,
         }
     }
 

@@ -239,6 +239,27 @@ fn an_abort_leaves_no_server_without_values_and_can_be_undone() {
 }
 
 #[test]
+fn servers_with_unwanted_settings_are_counted_apart_until_they_are_undone() {
+    let mut mesh = TestCluster::with_definition();
+    let counted_revisions = |mesh: &TestCluster, reported: [RevisionId; 2]| {
+        let group = &mesh.cluster.groups()[&mesh.group];
+        reported.map(|it| group.deployment_on_server(group.stable.unwrap(), it).revision)
+    };
+    mesh.set("unwanted", SettingsActivation::Now).unwrap();
+    let settings = &mesh.cluster.groups()[&mesh.group].settings;
+    let revisions = [settings.in_force, settings.newest];
+    assert_eq!(counted_revisions(&mesh, revisions), revisions);
+    mesh.restart_server(1);
+    mesh.steer(RolloutOperation::Abort).unwrap();
+    let mut undo = mesh.change("", SettingsActivation::Now);
+    let ClusterCommand::Settings(SettingsCommand::Change(change)) = &mut undo else { panic!() };
+    (change.restores, change.variables) = (Some(revisions[0]), BTreeMap::new());
+    mesh.submit_with_rights(Rights::all(), undo).unwrap();
+    assert_eq!(mesh.cluster.groups()[&mesh.group].last_settings(), revisions[0]);
+    assert_eq!(counted_revisions(&mesh, revisions), revisions);
+}
+
+#[test]
 fn deferred_value_ships_with_the_next_release_but_not_with_a_rollback() {
     let mut mesh = TestCluster::with_definition();
     mesh.put_in_force("old");
