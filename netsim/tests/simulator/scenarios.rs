@@ -23,11 +23,20 @@ fn run_scenario(path: &Path, seed: u64) -> SimulationSummary {
 }
 
 #[test]
-fn every_scenario_ends_with_its_stated_outcome() {
+fn every_scenario_ends_with_its_stated_outcome_with_odd_seeds() {
+    run_every_scenario(1);
+}
+
+#[test]
+fn every_scenario_ends_with_its_stated_outcome_with_even_seeds() {
+    run_every_scenario(2);
+}
+
+fn run_every_scenario(first_seed: u64) {
     let mut ran = 0;
     for file in std::fs::read_dir(scenario_dir()).unwrap() {
         let path = file.unwrap().path();
-        for seed in 1..=SEEDS {
+        for seed in (first_seed..=SEEDS).step_by(2) {
             assert!(run_scenario(&path, seed).picture.unwrap().ends_with("</svg>\n"));
         }
         ran += 1;
