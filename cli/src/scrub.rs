@@ -137,7 +137,8 @@ pub async fn restore_edited_files(
     timeout: Duration,
 ) -> Result<(), CommandError> {
     let request = ScrubRequest { group: Some(group.clone()), step: None, only_edits: true };
-    let timed_out = CommandError { message: "their repair continues".into(), exit: Exit::TimedOut };
+    let timed_out =
+        CommandError { message: "the repair has timed out".into(), exit: Exit::TimedOut };
     let outcome = tokio::time::timeout(timeout, run(globals, request, None)).await;
     let outcome = outcome.unwrap_or(Err(timed_out)).and_then(|it| it.check().map(|()| it));
     let outcome = outcome.map_err(|CommandError { message, exit }| CommandError {

@@ -7,7 +7,6 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 use crate::Deployment;
-use crate::findings::{Findings, Suspicion};
 use crate::processes::ProcessWatch;
 use crate::record::{ErrorRecord, GuardResult};
 use crate::requests::baseline::baseline_requests;
@@ -16,6 +15,7 @@ use crate::requests::history::{RequestHistory, second};
 use crate::requests::hold::HoldTimers;
 use crate::requests::previous_release::BaselineHealth;
 use crate::requests::sequential_test::Certainty;
+use crate::suspicion::{Analysis, Suspicion};
 use crate::trial::{Stakes, Trial};
 use crate::verdict::{Blame, Evidence, Need, Verdict};
 
@@ -35,7 +35,7 @@ pub const CATCH_UP_DURATION: Duration = Duration::from_secs(30);
 pub struct Judge {
     processes: ProcessWatch,
     checked_at: Option<Instant>,
-    findings: Findings,
+    analysis: Analysis,
     hold: HoldTimers,
     awaits_control: bool,
     /// A leader that has taken over the rollout only counts requests until this time.
@@ -68,7 +68,7 @@ impl Judge {
         if starts_over {
             self.hold = HoldTimers::with_control(second(now));
         }
-        if is_due || starts_over || trial.suspicions.iter().any(|it| self.findings.is_news(it)) {
+        if is_due || starts_over || trial.suspicions.iter().any(|it| self.analysis.is_news(it)) {
             self.check_requests(trial, baseline);
         }
         starts_over
@@ -89,17 +89,17 @@ impl Judge {
 
     /// Returns what a candidate that has not failed must wait for.
     pub fn need(&self) -> Option<Need> {
-        let holds = self.hold.holds(&self.findings) || self.catches_up_until.is_some();
+        let holds = self.hold.holds(&self.analysis) || self.catches_up_until.is_some();
         if !holds || self.baseline.is_no_way_back() || mutant::active(Mutant::SuspicionIgnored) {
             return None;
         }
-        Some(match self.findings.worst().cloned() {
-            Some(suspicion) if self.hold.needs_control(&self.findings) => {
+        Some(match self.analysis.worst().cloned() {
+            Some(suspicion) if self.hold.needs_control(&self.analysis) => {
                 Need::ControlServer(suspicion)
             }
             Some(suspicion) => Need::Requests(suspicion),
             None if self.catches_up_until.is_some() => Need::CatchUp,
-            None if self.findings.has_stalled_requests => Need::Answers,
+            None if self.analysis.has_stalled_requests => Need::Answers,
             None => Need::Comparison,
         })
     }
@@ -123,8 +123,8 @@ impl Judge {
     }
 
     fn request_failure(&self, stakes: Stakes) -> Option<(Blame, Evidence)> {
-        let worst = self.findings.worst().filter(|_| !self.baseline.is_no_way_back())?;
-        let is_expired = self.hold.is_expired(&self.findings) && !stakes.has_time;
+        let worst = self.analysis.worst().filter(|_| !self.baseline.is_no_way_back())?;
+        let is_expired = self.hold.is_expired(&self.analysis) && !stakes.has_time;
         // A streak can wait for the comparison with a control server.
         let is_worse = |it: &Suspicion| {
             it.certainty == Certainty::Worse && !(it.is_streak() && stakes.can_have_control)
@@ -136,7 +136,7 @@ impl Judge {
         let decides = |it: &Suspicion| {
             it.is_proven(is_expired) || (needs_no_proof && (is_expired || is_worse(it)))
         };
-        let blame = match self.findings.suspicions.iter().any(decides) {
+        let blame = match self.analysis.suspicions.iter().any(decides) {
             true => Blame::Candidate,
             false => is_expired.then_some(Blame::Unclear)?,
         };
@@ -167,8 +167,8 @@ impl Judge {
                 from_second: requests.from_second,
                 redirects_are_intended: requests.redirects_are_intended,
             };
-            self.findings = find(trial, comparison);
-            self.baseline.observe(trial, comparison, &mut self.findings);
+            self.analysis = find(trial, comparison);
+            self.baseline.observe(trial, comparison, &mut self.analysis);
         }
         // A new leader counts from zero. The recorded numbers say more until it has seen more
         // requests than the previous leader.
@@ -181,10 +181,10 @@ impl Judge {
                 (timeline.total(candidate), timeline.total(baseline));
             self.traffic_since.get_or_insert(now);
         }
-        self.hold.update(second(now), &self.findings);
-        let has_enough_requests = self.findings.has_enough_requests;
+        self.hold.update(second(now), &self.analysis);
+        let has_enough_requests = self.analysis.has_enough_requests;
         let has_failed =
-            self.findings.certainty() == Certainty::Worse || self.hold.is_expired(&self.findings);
+            self.analysis.certainty() == Certainty::Worse || self.hold.is_expired(&self.analysis);
         record.result = match record.result {
             _ if self.baseline.is_no_way_back() && has_enough_requests => GuardResult::Passed,
             _ if self.baseline.is_no_way_back() => GuardResult::TooFewRequests,
@@ -204,19 +204,19 @@ fn is_busy(record: Option<ErrorRecord>) -> bool {
 
 /// Collects the suspicions of all sources. A machine that dies fails its last requests, and gets
 /// none that could clear its deployment, so unreachable servers raise no suspicion.
-fn find(trial: &Trial<'_>, comparison: ReleaseComparison<'_>) -> Findings {
+fn find(trial: &Trial<'_>, comparison: ReleaseComparison<'_>) -> Analysis {
     let servers = &trial.processes.servers;
     let is_reachable = |node| servers.iter().any(|it| it.node == node && it.is_reachable);
-    let mut findings = comparison.findings();
-    if findings.certainty() == Certainty::Suspect && !servers.iter().all(|it| it.is_reachable) {
+    let mut analysis = comparison.analyze();
+    if analysis.certainty() == Certainty::Suspect && !servers.iter().all(|it| it.is_reachable) {
         let history =
             &comparison.history.filtered(|node, it| it != trial.candidate || is_reachable(node));
-        findings = ReleaseComparison { history, ..comparison }.findings();
+        analysis = ReleaseComparison { history, ..comparison }.analyze();
     }
     let route =
         comparison.worst_route(second(trial.now)).filter(|it| is_reachable(it.last_failure.1));
-    findings
+    analysis
         .suspicions
         .extend(route.map(Suspicion::from).into_iter().chain(trial.suspicions.clone()));
-    findings
+    analysis
 }

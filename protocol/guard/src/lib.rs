@@ -6,10 +6,9 @@
 //! - [`verdict`]: the answer
 //! - [`record`]: what the log keeps of it
 //! - [`requests`], [`routes`], [`gates`], `processes`: the sources of evidence
-//! - [`findings`]: evidence that is not certain
+//! - [`suspicion`]: evidence that is not certain
 
 mod deployment;
-pub mod findings;
 pub mod gates;
 pub mod judge;
 mod processes;
@@ -17,6 +16,7 @@ pub mod record;
 pub mod request_counts;
 pub mod requests;
 pub mod routes;
+pub mod suspicion;
 pub mod trial;
 pub mod verdict;
 

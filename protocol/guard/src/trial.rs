@@ -4,10 +4,10 @@ use baton_base::id::{NodeId, RolloutId};
 use baton_base::time::Instant;
 
 use crate::Deployment;
-use crate::findings::Suspicion;
 use crate::record::ErrorRecord;
 use crate::request_counts::RequestCount;
 use crate::requests::history::{RequestHistory, Second};
+use crate::suspicion::Suspicion;
 use crate::verdict::{Blame, Evidence};
 
 #[derive(Clone, Debug)]

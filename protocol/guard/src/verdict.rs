@@ -3,10 +3,10 @@
 
 use baton_base::id::{GateName, NodeId, NodeName};
 
-use crate::findings::Suspicion;
 use crate::request_counts::RequestCount;
 use crate::requests::symptom::Symptom;
 use crate::routes::judgment::BrokenRoute;
+use crate::suspicion::Suspicion;
 
 #[derive(Clone, Debug)]
 pub enum Verdict {

@@ -16,9 +16,9 @@ use super::sequential_test::{
 };
 use super::symptom::Symptom;
 use crate::Deployment;
-use crate::findings::{Findings, Proof, Suspicion};
 use crate::request_counts::RequestCount;
 use crate::routes::judgment::{BrokenRoute, RouteComparison};
+use crate::suspicion::{Analysis, Proof, Suspicion};
 use crate::verdict::Evidence;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
@@ -83,7 +83,7 @@ impl Rates {
 }
 
 impl ReleaseComparison<'_> {
-    pub fn findings(self) -> Findings {
+    pub fn analyze(self) -> Analysis {
         let Rates { concurrent, alone, has_enough_requests, symptom } = self.rates();
         let (new_total, old_total) =
             (self.total(self.candidate, self.from_second), self.total(self.previous, 0));
@@ -106,7 +106,7 @@ impl ReleaseComparison<'_> {
         let lingering_max =
             new_total.total().max(old_total.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
         let stalled = self.history.stalls.unusual_count(self.candidate, self.from_second);
-        Findings {
+        Analysis {
             suspicions: suspicions.into(),
             has_enough_requests,
             has_stalled_requests: stalled

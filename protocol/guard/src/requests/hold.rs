@@ -6,7 +6,7 @@
 
 use super::history::Second;
 use super::sequential_test::Certainty;
-use crate::findings::Findings;
+use crate::suspicion::Analysis;
 
 /// How long a doubt holds a rollout. A new instance is warm by then.
 pub const DOUBT_HOLD_SECONDS: u64 = 30;
@@ -44,47 +44,47 @@ impl HoldTimers {
         Self { control_since: Some(now), ..Self::default() }
     }
 
-    pub fn update(&mut self, now: Second, findings: &Findings) {
+    pub fn update(&mut self, now: Second, analysis: &Analysis) {
         let run = |since: &mut Option<Second>, applies: bool| {
             *since = since.or(Some(now)).filter(|_| applies)
         };
-        let is_doubtful = findings.certainty() >= Certainty::Doubtful;
-        let is_suspect = findings.certainty() >= Certainty::Suspect;
+        let is_doubtful = analysis.certainty() >= Certainty::Doubtful;
+        let is_suspect = analysis.certainty() >= Certainty::Suspect;
         // A suspicion that briefly drops to a doubt keeps its start time. A doubt that follows a
         // suspicion gets its full time.
         let keeps_suspicion = is_suspect || (is_doubtful && self.suspect_since.is_some());
         run(&mut self.suspect_since, keeps_suspicion);
         run(&mut self.doubtful_since, is_doubtful && !is_suspect);
-        run(&mut self.stalled_since, findings.has_stalled_requests);
+        run(&mut self.stalled_since, analysis.has_stalled_requests);
         self.updated_at = now;
     }
 
-    pub fn holds(self, findings: &Findings) -> bool {
+    pub fn holds(self, analysis: &Analysis) -> bool {
         // A doubt about a route has its own expiry, which each further failure postpones.
-        let doubt_timeout = match findings.streak_certainty() {
+        let doubt_timeout = match analysis.streak_certainty() {
             Certainty::Alike => DOUBT_HOLD_SECONDS,
             _ => SUSPICION_TIMEOUT_SECONDS,
         };
         let is_running =
             |since: Option<Second>, timeout| since.is_some_and(|it| self.updated_at < it + timeout);
-        findings.certainty() >= Certainty::Suspect
+        analysis.certainty() >= Certainty::Suspect
             || is_running(self.doubtful_since, doubt_timeout)
             || is_running(self.stalled_since, STALL_HOLD_SECONDS)
             || is_running(self.control_since, DOUBT_HOLD_SECONDS)
     }
 
     /// Whether the candidate must be compared with an old server.
-    pub fn needs_control(self, findings: &Findings) -> bool {
-        findings.streak_certainty() >= Certainty::Suspect
-            || self.is_suspect_for(findings, CONTROL_DELAY_SECONDS)
+    pub fn needs_control(self, analysis: &Analysis) -> bool {
+        analysis.streak_certainty() >= Certainty::Suspect
+            || self.is_suspect_for(analysis, CONTROL_DELAY_SECONDS)
     }
 
-    pub fn is_expired(self, findings: &Findings) -> bool {
-        self.is_suspect_for(findings, SUSPICION_TIMEOUT_SECONDS)
+    pub fn is_expired(self, analysis: &Analysis) -> bool {
+        self.is_suspect_for(analysis, SUSPICION_TIMEOUT_SECONDS)
     }
 
-    fn is_suspect_for(self, findings: &Findings, seconds: u64) -> bool {
-        findings.certainty() >= Certainty::Suspect
+    fn is_suspect_for(self, analysis: &Analysis, seconds: u64) -> bool {
+        analysis.certainty() >= Certainty::Suspect
             && self.suspect_since.is_some_and(|since| self.updated_at >= since + seconds)
     }
 }

@@ -13,9 +13,9 @@ use super::history::{Second, second};
 use super::sequential_test::{
     Certainty, ComparisonBaseline, assess, has_enough_requests, is_material_difference,
 };
-use crate::findings::Findings;
 use crate::request_counts::RequestCount;
 use crate::routes::judgment::RouteComparison;
+use crate::suspicion::Analysis;
 use crate::trial::Trial;
 use crate::verdict::Evidence;
 use baton_base::mutant::{self, Mutant};
@@ -53,7 +53,7 @@ impl BaselineHealth {
         &mut self,
         trial: &Trial<'_>,
         comparison: ReleaseComparison<'_>,
-        findings: &mut Findings,
+        analysis: &mut Analysis,
     ) {
         if !trial.requests.has_begun_task || mutant::active(Mutant::PreviousTrusted) {
             return;
@@ -71,8 +71,8 @@ impl BaselineHealth {
             return;
         }
         let (is_worse, has_enough_requests) = comparison.compare_with_time_before();
-        findings.has_enough_requests |= has_enough_requests;
-        let suspicion = findings.worst().filter(|it| it.certainty >= Certainty::Suspect);
+        analysis.has_enough_requests |= has_enough_requests;
+        let suspicion = analysis.worst().filter(|it| it.certainty >= Certainty::Suspect);
         if let Some(suspicion) = suspicion.filter(|_| self.is_no_way_back()) {
             self.tolerated_fault = Some(suspicion.evidence.clone());
         } else if is_worse {

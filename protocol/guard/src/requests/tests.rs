@@ -11,8 +11,8 @@ use super::history::{CounterId, RequestHistory, RequestObservation};
 use super::hold::HoldTimers;
 use super::sequential_test::Certainty;
 use crate::Deployment;
-use crate::findings::{Findings, Proof, Suspicion};
 use crate::request_counts::{Details, RequestCount};
+use crate::suspicion::{Analysis, Proof, Suspicion};
 use crate::verdict::Evidence;
 use baton_base::id::{LogIndex, NodeId, ReleaseId, RevisionId, RolloutId};
 use baton_base::slot::Slot;
@@ -144,11 +144,11 @@ fn successes_end_a_suspicion_and_waiting_does_not() {
     );
     let evidence = Evidence::Probes { failure: None };
     let suspicion = Suspicion { certainty: burst(2).certainty(), proof: Proof::None, evidence };
-    let findings = Findings { suspicions: vec![suspicion], ..Findings::default() };
+    let analysis = Analysis { suspicions: vec![suspicion], ..Analysis::default() };
     let mut hold = HoldTimers::default();
     let states = [0, 89, 90].map(|second| {
-        hold.update(second, &findings);
-        (hold.holds(&findings), hold.is_expired(&findings))
+        hold.update(second, &analysis);
+        (hold.holds(&analysis), hold.is_expired(&analysis))
     });
     assert_eq!(states, [(true, false), (true, false), (true, true)]);
 }

@@ -11,7 +11,7 @@ use crate::requests::history::{HISTORY_SECONDS, Second};
 use crate::routes::counts::{ROUTE_BYTES_MAX, RequestOutcome, RouteCount, RouteTable};
 use baton_base::id::NodeId;
 
-/// Seconds after which a route without requests is forgotten. A deployment in the
+/// Seconds after which a route without requests is forgotten. A deployment that is made in the
 /// evening may get its first users in the morning.
 const ROUTE_RETENTION_SECONDS: u64 = 24 * 60 * 60;
 

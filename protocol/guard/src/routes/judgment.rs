@@ -6,10 +6,10 @@
 use super::history::{KNOWN_SUCCESSES_MIN, RouteEntry, RouteHistory};
 use super::streak::{RequestTally, RouteRecord, RouteSample};
 use crate::Deployment;
-use crate::findings::{Proof, Suspicion};
 use crate::requests::history::{RequestHistory, Second};
 use crate::requests::sequential_test::Certainty;
 use crate::requests::symptom::Symptom;
+use crate::suspicion::{Proof, Suspicion};
 use crate::verdict::Evidence;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};

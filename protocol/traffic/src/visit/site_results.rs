@@ -6,11 +6,11 @@ use crate::visit::real_site::ServingRelease;
 use crate::visit::{FRONT_PAGE, VisitResponse, VisitResult};
 use baton_base::id::NodeId;
 use baton_base::text;
-use baton_guard::findings::Suspicion;
 use baton_guard::requests::history::Second;
 use baton_guard::requests::sequential_test::Certainty;
 use baton_guard::routes::judgment::{CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN, assess_streak};
 use baton_guard::routes::streak::{RequestTally, RouteRecord, RouteSample};
+use baton_guard::suspicion::Suspicion;
 use baton_guard::verdict::Evidence;
 use baton_spec::intended::IntendedResponses;
 

@@ -42,7 +42,7 @@ impl Suspicion {
 
 /// What the requests show at one moment.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct Analysis {
     pub suspicions: Vec<Suspicion>,
     /// Whether a candidate that fails every request would have been noticed.
     pub has_enough_requests: bool,
@@ -50,7 +50,7 @@ pub(crate) struct Findings {
     pub has_stalled_requests: bool,
 }
 
-impl Findings {
+impl Analysis {
     pub fn worst(&self) -> Option<&Suspicion> {
         let suspicions = self.suspicions.iter().filter(|it| it.certainty > Certainty::Alike);
         suspicions.max_by_key(|it| it.weight())
