@@ -31,7 +31,7 @@ pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
 /// Prints how many bad releases the error guard stops. Tries ever smaller increases of the error
 /// rate, until the guard misses at least half of them.
 pub fn sensitivity(seeds: u64, threads: usize) -> anyhow::Result<()> {
-    // `rate` is in requests per second, and `errors` is in thousandths.
+    // `rate` is in requests per second, and `baseline_errors` is in thousandths.
     for (rate, baseline_errors) in [1, 10, 100].into_iter().flat_map(|rate| [(rate, 0), (rate, 20)])
     {
         print!("{rate} a second, {} % fail anyway:", baseline_errors / 10);

@@ -14,10 +14,10 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
+use baton_document::definition::GroupDomains;
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::cluster::balancers::{CertificateReport, CertificateState};
-use baton_rollout::cluster::settings::definition::GroupDomains;
+use baton_traffic::balancer::state::{CertificateReport, CertificateState};
 use baton_traffic::site::certificate::Urgency;
 use baton_traffic::site::domain::Domain;
 use futures::future::join_all;
@@ -342,7 +342,7 @@ impl SiteUpdater {
     }
 
     /// Returns the addresses at which the other balancers have proved their keys. A balancer that
-    /// does not respond keeps its `known_addresses` addresses.
+    /// does not respond keeps its entry from `known_addresses`.
     async fn verify_balancers(
         &mut self,
         other_balancers: &BTreeMap<NodeId, Vec<NodeAddress>>,

@@ -8,11 +8,11 @@ use std::time::Duration;
 use baton_api::view::{ReleaseTraits, RolloutPlan};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
+use baton_document::definition::GroupDefinition;
 use baton_host::store::Store;
 use baton_protocol::node::Node;
 use baton_release::header::SourceKind;
 use baton_release::manifest::{EntryKind, ManifestEntry};
-use baton_rollout::cluster::settings::definition::GroupDefinition;
 use baton_service::preflight::{PreflightFacts, PreflightRequirements};
 use baton_service::requirements::missing::RequirementsReport;
 use baton_service::settings_support::{LocalGroupSettings, RequestedSettings};
@@ -228,7 +228,7 @@ impl Facts {
         self.definition.layout.separate_files == Some(true)
     }
 
-    /// Returns the group with its `intended`, for `Problem::unless_intended`.
+    /// Returns the group's name and its `intended` entries, for `Problem::unless_intended`.
     pub(crate) fn intentions(&self) -> (&GroupName, &BTreeSet<String>) {
         (&self.group, &self.definition.intended)
     }

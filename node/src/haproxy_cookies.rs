@@ -6,7 +6,7 @@ use baton_balancer::HaProxyClient;
 use baton_balancer::haproxy_cookie::{CookieSchedule, UnboundList};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::driver::NodeHandle;
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::driver::NodeHandle;
+use baton_agent::reloads::ReloadQueue;
 use baton_base::time::Instant;
 use baton_host::config::{Config, GroupDefinitions, GroupSources};
 use baton_protocol::node::Node;
-use baton_rollout::agent::reloads::ReloadQueue;
 use baton_service::kind::InitSystem;
 use baton_service::services::{classify_groups, find_orphaned_slot};
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::codec;
 use baton_base::id::MeshId;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::state_db::StateDbError;
 use baton_files::error::StoreError;

@@ -11,15 +11,15 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_agent::server_list::{
+    ListCandidate, ListDebouncer, ServerList, ServerListBlocker, allowed_ports, next_list,
+};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
 use baton_operations::address_choice::AddressPreference;
-use baton_rollout::agent::server_list::{
-    ListCandidate, ListDebouncer, ServerList, ServerListBlocker, allowed_ports, next_list,
-};
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::ports::Ports;
 use futures::StreamExt as _;
 
 use crate::driver::NodeHandle;

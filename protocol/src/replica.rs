@@ -16,19 +16,19 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{ReplicatedState, Transition};
-use baton_base::assertion;
-use baton_base::codec;
 use baton_base::id::{ChunkHash, LogIndex, NodeId};
 use baton_base::level::Level;
 use baton_base::limits::{ENTRIES_PER_FRAME, LOG_TAIL_BYTES};
 use baton_base::machine::Machine;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, earliest};
+use baton_base::{assertion, codec};
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::Roster;
-use baton_rollout::cluster::event::ClusterEvent;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
-use baton_rollout::cluster::{AppliedEntry, ClusterState};
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::event::ClusterEvent;
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::state::ClusterState;
 
 use push::PushQueue;
 use snapshot_transfer::{Download, OfferedSnapshot};

@@ -11,8 +11,9 @@ use baton_base::codec;
 use baton_base::id::ChunkHash;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::{Roster, RosterEntry};
-use baton_rollout::cluster::event::ClusterEvent;
-use baton_rollout::cluster::{AppliedEntry, ClusterState};
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::event::ClusterEvent;
+use baton_rollout::state::ClusterState;
 
 /// Replicated state at one log index.
 #[derive(Debug, Default)]

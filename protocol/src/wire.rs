@@ -21,9 +21,9 @@ use baton_mesh::swarm::SwarmMessage;
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::SignedPortion;
-use baton_rollout::agent::report::HealthReport;
-use baton_rollout::cluster::command::JoinCandidate;
-use baton_rollout::cluster::signed_command::SignedCommand;
+use baton_rollout::health::report::HealthReport;
+use baton_rollout::log::command::JoinCandidate;
+use baton_rollout::log::signed_command::SignedCommand;
 use baton_traffic::balancer::reading::TrafficUpdate;
 use baton_traffic::visit::VisitMessage;
 

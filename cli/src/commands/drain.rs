@@ -8,7 +8,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
 use baton_base::id::NodeName;
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::maintenance::state::WorkState;
 use serde_json::json;
 
 use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};

@@ -14,12 +14,12 @@ use baton_backup::archive::MeshArchive;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::limits::VARIABLE_BYTES_MAX;
-use baton_files::access;
-use baton_files::text_file;
+use baton_base::secret::Secret;
+use baton_files::{access, text_file};
 use baton_mesh::trust::recovery;
-use baton_rollout::cluster::settings::edit::{VariableScope, check_size};
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::revision::check_name;
+use baton_rollout::settings::edit::check_size;
+use baton_rollout::settings::revision::check_name;
+use baton_rollout::settings::state::VariableScope;
 use baton_service::env_files::dotenv::ParsedVariables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 

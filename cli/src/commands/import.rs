@@ -18,7 +18,7 @@ use baton_files::access::{self, FileAccess};
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::laptop::relay::RelayInput;
 use crate::options::global::GlobalOptions;

@@ -8,7 +8,7 @@ use baton_api::request::AdminRequest;
 use baton_api::view::MaintenanceState;
 use baton_host::keys;
 use baton_provision::admission::token;
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::maintenance::state::WorkState;
 use serde_json::json;
 
 use crate::maintenance::permit::{await_permit, report_with_retry};

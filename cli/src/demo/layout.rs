@@ -4,7 +4,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use baton_rollout::cluster::cap::{Cap, CapError, ParseCapError};
+use baton_document::policy::cap::{Cap, CapError, ParseCapError};
 
 /// Port range of the demo. It lies below the kernel's default ephemeral range, so no outgoing
 /// connection can take a port before the demo binds it.

@@ -20,9 +20,9 @@ use baton_api::view::MaintenanceState;
 use baton_api::wait::observe_until;
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::legacy_text::guard::PARTLY_BACK;
+use baton_document::policy::cap::Cap;
+use baton_operations::guard_outcome::PARTLY_BACK;
+use baton_rollout::maintenance::state::{MaintenanceKind, WorkState};
 
 use crate::terminal::output::eprint_line;
 

@@ -10,8 +10,8 @@ use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::MaintenanceId;
-use baton_rollout::cluster::maintenance::WorkState;
-use baton_rollout::legacy_text::guard::COMMAND_SUCCEEDED;
+use baton_operations::guard_outcome::COMMAND_SUCCEEDED;
+use baton_rollout::maintenance::state::WorkState;
 
 use super::wait::{MaintenanceGoal, WaitOutcome, wait};
 use super::{MaintenanceWork, check_services, report, request};

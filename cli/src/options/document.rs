@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use baton_api::exit::{CommandError, Exit};
+use baton_document::GroupDocument;
+use baton_document::text::DOCUMENT_BYTES_MAX;
 use baton_files::text_file;
-use baton_rollout::cluster::document::{DOCUMENT_BYTES_MAX, GroupDocument};
 
 /// Reads a document in TOML, or in JSON as Ansible, Puppet and Chef write it. The path `-` means
 /// standard input.

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use baton_api::exit::CommandError;
 use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
+use baton_document::GroupDocument;
+use baton_document::definition::GroupDomains;
+use baton_document::values::ConfigValue as _;
 use baton_files::text_file;
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::values::ConfigValue as _;
-use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_traffic::site::domain::Domain;
 
 /// Keyword that removes a group's domains or certificate.

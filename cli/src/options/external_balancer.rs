@@ -3,8 +3,8 @@
 
 use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
-use baton_rollout::cluster::document::DEFAULT_FRONT_PORT;
-use baton_rollout::cluster::document::values::ConfigValue as _;
+use baton_document::DEFAULT_FRONT_PORT;
+use baton_document::values::ConfigValue as _;
 use baton_traffic::balancer::external::{ExternalBalancer, HEALTH_PATH, IpNetwork};
 
 /// Options for a group whose users come through a balancer that baton cannot read.

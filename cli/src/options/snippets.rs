@@ -3,11 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use baton_api::exit::CommandError;
+use baton_base::secret::Secret;
 use baton_files::text_file;
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::snippets::{
-    ConfigSnippets, SNIPPET_FILES_MAX, SNIPPETS_BYTES_MAX,
-};
+use baton_traffic::site::snippets::{ConfigSnippets, SNIPPET_FILES_MAX, SNIPPETS_BYTES_MAX};
 
 /// Option for the own lines.
 #[derive(Debug, Default, clap::Args)]

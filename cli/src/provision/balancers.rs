@@ -28,7 +28,7 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// minute.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Sets up the group's `new_balancers` balancers, and the nginx on each of its servers if it is
+/// Sets up `new_balancers`, and the nginx on each of the group's servers if the group is
 /// behind an external balancer. Then waits for the first attempt to get each certificate. Returns
 /// the lines to print.
 pub async fn finish_setup(

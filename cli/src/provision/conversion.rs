@@ -17,8 +17,8 @@ use baton_host::daemon;
 use baton_provision::conversion::{
     ConversionProposal, ConversionTarget, ServiceConverter, hand_port_to_group,
 };
-use baton_rollout::cluster::document::preview::ChangePreview;
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::group::preview::ChangePreview;
+use baton_rollout::maintenance::state::WorkState;
 use baton_service::adopted::changes::local_config;
 use baton_source::definition::current_spec;
 

@@ -36,8 +36,8 @@ pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
 }
 
 /// Asks the admin whether a new machine should get a key, if only one server has one. That key can
-/// run code on all servers, so it needs an explicit answer, and an `unattended` command returns
-/// `false`. The server that the machine `replaces` is about to be removed, so its key does not
+/// run code on all servers, so it needs an explicit answer, and the result is `false` if
+/// `unattended` is set. `replaces` names a server that is about to be removed, so its key does not
 /// count.
 pub async fn confirm_new_key(
     globals: &GlobalOptions,
@@ -62,8 +62,8 @@ pub async fn confirm_new_key(
     })
 }
 
-/// Gives a deploy key to the first of the `new_servers` servers if the admin has agreed. Otherwise
-/// prints the hint.
+/// Gives a deploy key to the first of `new_servers` if the admin has agreed. Otherwise prints the
+/// hint.
 pub async fn grant_key_or_hint(
     globals: &GlobalOptions,
     mesh: &MeshHandle,

@@ -14,7 +14,7 @@ use baton_api::wait::observe_until;
 use baton_base::id::GroupName;
 use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
-use baton_rollout::cluster::trusted_proxies::ProxyRestart;
+use baton_rollout::balancer::trusted_proxies::ProxyRestart;
 
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;

@@ -12,11 +12,11 @@ use baton_api::shell::suggest;
 use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
+use baton_document::activation::Activation;
+use baton_document::definition::GroupKind;
 use baton_provision::provisioning::server_template::ServerTemplate;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
-use baton_rollout::cluster::document::activation::Activation;
-use baton_rollout::cluster::settings::definition::GroupKind;
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_traffic::site::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
@@ -240,8 +240,8 @@ impl ProvisionConfirmation {
         !self.is_confirmed && std::io::stdin().is_terminal()
     }
 
-    /// Shows the prompt of [`provision`] early: before baton is installed on the `new_machines`
-    /// machines, and before a `dead_server` server is removed.
+    /// Shows the prompt of [`provision`] early: before baton is installed on `new_machines`, and
+    /// before `dead_server` is removed.
     pub async fn confirm_in_advance(
         &mut self,
         members: Vec<(ProvisionTarget, ProvisionRequest)>,

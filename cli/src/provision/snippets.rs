@@ -13,7 +13,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_provision::provisioning::snippets::display_text;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
-use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
+use baton_traffic::site::snippets::{ConfigSnippets, SnippetTarget};
 
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::{self, ProvisionConfirmation};

@@ -24,7 +24,7 @@ use baton_provision::admission::{credential, token};
 use baton_provision::conversion::{ConversionProposal, ConversionTarget, ServiceConverter};
 use baton_provision::provisioning::server_template::ServerTemplate;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest, apply, frontend, plan};
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_traffic::site::snippets::ConfigSnippets;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

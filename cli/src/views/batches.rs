@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use baton_api::view::{RolloutNode, RolloutState, RolloutView, format_duration, list_names};
 use baton_base::collect::CollectTree as _;
-use baton_rollout::cluster::blue_green::SwitchStep;
+use baton_rollout::rollout::state::SwitchStep;
 
 /// Approximate maximum number of lines for one pass over a large group.
 const LINES_MAX: usize = 10;
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     fn view(new: usize, back: bool) -> RolloutView {
-        let node = |number| json!({"name": format!("web{number}"), "standing": baton_rollout::cluster::group::MemberState::Counted, "version": if number <= new { "v2" } else { "v1" }});
+        let node = |number| json!({"name": format!("web{number}"), "standing": baton_rollout::group::state::MemberState::Counted, "version": if number <= new { "v2" } else { "v1" }});
         let view = json!({
             "id": "r1", "group": "web", "version": "v2", "previous": "v1", "phase": if back { "rolling-back" } else { "forward" }, "back": back, "over": false,
             "stage": 1, "stages": 1, "total": 20, "arrived": new, "limit": 2, "permits": 0, "seconds_left": 40, "nodes": Vec::from_iter((1..=20).map(node)),

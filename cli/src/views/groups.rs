@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use baton_api::settings::SettingsEffects;
-use baton_api::settings::SettingsView;
+use baton_api::settings::{SettingsEffects, SettingsView};
 use baton_api::view::{CertificateView, GroupView, format_local_time};
 use baton_base::id::GateName;
-use baton_rollout::cluster::absence::AbsentAfter;
-use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_document::policy::RolloutStrategy;
+use baton_document::policy::absence::AbsentAfter;
 
 use super::format_commit;
 use crate::terminal::output::single_line;
@@ -146,7 +145,7 @@ fn policy_lines(group: &GroupView) -> String {
             )
         }
     }
-    if policy.zones == baton_rollout::cluster::zones::ZonePolicy::OneByOne {
+    if policy.zones == baton_document::policy::ZonePolicy::OneByOne {
         lines += &format!("\n{name}: a rollout goes zone by zone");
     }
     for window in &policy.freeze {
@@ -180,7 +179,7 @@ fn versions(group: &GroupView) -> String {
 #[cfg(test)]
 mod tests {
     use baton_api::view::PolicyView;
-    use baton_rollout::cluster::policy::Policy;
+    use baton_document::policy::Policy;
 
     use super::*;
     use crate::views::fixtures::two_servers;

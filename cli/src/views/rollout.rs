@@ -17,9 +17,9 @@ use baton_api::view::{
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
-use baton_rollout::agent::report::describe_left_open;
-use baton_rollout::cluster::blue_green::SwitchStep;
 use baton_rollout::legacy_text;
+use baton_rollout::legacy_text::describe_left_open;
+use baton_rollout::rollout::state::SwitchStep;
 use indicatif::ProgressBar;
 use serde_json::json;
 
@@ -579,7 +579,7 @@ pub async fn follow(
 
 #[cfg(test)]
 mod tests {
-    use baton_rollout::cluster::group::MemberState;
+    use baton_rollout::group::state::MemberState;
     use serde_json::json;
 
     use super::*;

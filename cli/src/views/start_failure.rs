@@ -4,7 +4,7 @@
 use baton_api::fix::Fix;
 use baton_api::shell::{self, suggest};
 use baton_api::view::{RolloutView, list_names};
-use baton_rollout::agent::report::StartFailureKind;
+use baton_rollout::health::report::StartFailureKind;
 use baton_service::excerpt::extract_for_start;
 use baton_service::logs::HINT_PREFIX;
 

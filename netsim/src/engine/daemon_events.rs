@@ -3,15 +3,15 @@
 
 use core::time::Duration;
 
+use baton_agent::releases::StoreEvent;
+use baton_agent::service::ServiceEvent;
 use baton_base::disk::WriteToken;
 use baton_base::id::NodeId;
 use baton_base::slot::Slot;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
-use baton_rollout::agent::releases::StoreEvent;
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::worker::state::WorkerLimits;
 use baton_traffic::visit::real_site::SiteVisitResult;
 
 use crate::engine::event::{Event, Host};
@@ -34,7 +34,7 @@ pub(crate) enum DaemonEvent {
     Cleared {
         daemon_run: u64,
     },
-    /// The workers that `order` does not allow have stopped.
+    /// The workers that `limits` does not allow have stopped.
     WorkersLimited {
         daemon_run: u64,
         limits: WorkerLimits,
@@ -147,7 +147,7 @@ impl World {
                 self.is_current_run(host, daemon_run).then(|| {
                     Input::Cleared(
                         group(),
-                        baton_rollout::agent::removed_groups::ServiceRemains::AdoptedUnit,
+                        baton_agent::removed_groups::ServiceRemains::AdoptedUnit,
                     )
                 })
             }

@@ -1,14 +1,14 @@
 //! Events of the simulation.
 
+use baton_agent::controller::TrafficHook;
+use baton_agent::shutdown::Input;
 use baton_base::id::{PermitId, ReleaseId};
 use baton_base::slot::Slot;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::ObjectId;
 use baton_protocol::node::{Operation, OperationError, OperationResponse};
-use baton_rollout::agent::controller::TrafficHook;
-use baton_rollout::agent::shutdown;
-use baton_rollout::cluster::job::RunId;
+use baton_rollout::job::state::RunId;
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::faults::fault::Fault;
@@ -73,7 +73,7 @@ pub(crate) enum Event {
         host: Host,
         slot: Slot,
         daemon_run: u64,
-        input: shutdown::Input,
+        input: Input,
     },
     /// A follower gets the response to its request. The end of a pause or a build arrives as a
     /// successful response.
@@ -132,7 +132,7 @@ pub(crate) enum Event {
         host: Host,
         effect: TimedEffect,
     },
-    /// A flapping service crashes again, `left` times in all.
+    /// A flapping service crashes again, `crashes_left` times in all.
     Flap {
         host: Host,
         crashes_left: u32,

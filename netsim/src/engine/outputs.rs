@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
+use baton_agent::releases::{StoreCommand, StoreEvent};
 use baton_base::disk::WriteBatch;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::membership::ConnectionCommand;
 use baton_mesh::swarm::TransferCommand;
 use baton_protocol::node::{NodeDiagnostic, Output};
 use baton_release::portion::PortionCommand;
-use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};

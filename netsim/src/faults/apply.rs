@@ -7,11 +7,10 @@ use baton_base::disk::DiskKey;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
 use baton_base::slot::Slot;
+use baton_document::policy::cap::Cap;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::command::RolloutDirection;
-use baton_rollout::cluster::maintenance::MaintenanceKind;
-use baton_rollout::cluster::rollback::RollbackLimits;
+use baton_rollout::maintenance::state::MaintenanceKind;
+use baton_rollout::rollout::state::{RollbackLimits, RolloutDirection};
 
 use crate::engine::event::{Event, Host, ProcessStep};
 use crate::engine::world::World;

@@ -7,8 +7,8 @@ use core::time::Duration;
 
 use baton_base::disk::DiskKey;
 use baton_protocol::node::{Input, Node};
-use baton_rollout::agent::report::WriteFault;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::health::report::WriteFault;
+use baton_rollout::rollout::state::RolloutPhase;
 use serde::Deserialize;
 
 use crate::engine::daemon_events::DaemonEvent;

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use baton_base::id::ReleaseId;
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 use serde::Deserialize;
 
 use crate::engine::event::Host;

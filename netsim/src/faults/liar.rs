@@ -6,13 +6,13 @@ use core::time::Duration;
 use baton_base::codec;
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
+use baton_document::policy::PolicyChange;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::node::Operation;
 use baton_protocol::wire::Message;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::policy::PolicyChange;
-use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::{CommandAuthor, SignedCommand};
 use serde::Deserialize;
 
 use crate::engine::daemon_events::DaemonEvent;

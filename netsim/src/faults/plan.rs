@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -102,7 +102,7 @@ impl FaultPlan {
         is_included
     }
 
-    /// Schedules `fault` after the delay `delay`, unless it is left out.
+    /// Schedules `fault` after `delay`, unless it is left out.
     pub(crate) fn add(&mut self, world: &mut World, delay: Duration, fault: Fault) {
         let starts_at = world.now.after(delay);
         if self.include_next_item(|| format!("{starts_at:?} {}", describe(&fault))) {

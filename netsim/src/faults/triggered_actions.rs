@@ -8,7 +8,8 @@ use baton_base::id::NodeId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::rollout::state::RolloutDirection;
 use serde::Deserialize;
 
 use crate::engine::event::{Event, Host};

@@ -11,9 +11,8 @@ use baton_operations::follow::{
     PastPhase, ReleaseChoice, RolloutSummary, TargetReport,
 };
 use baton_protocol::node::{Node, Operation, OperationError, OperationResponse};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::RolloutDirection;
-use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
+use baton_rollout::rollout::state::{Rollout, RolloutDirection, RolloutPhase};
+use baton_rollout::state::ClusterState;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

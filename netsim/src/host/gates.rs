@@ -6,7 +6,7 @@ use core::time::Duration;
 use baton_base::time::Instant;
 use baton_guard::gates::GateResult;
 use baton_protocol::node::Input;
-use baton_rollout::agent::gates::GateMeasurement;
+use baton_rollout::gate::agent::GateMeasurement;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -3,10 +3,10 @@
 
 use core::time::Duration;
 
+use baton_agent::controller::TrafficHook;
+use baton_agent::service::ServiceEvent;
 use baton_base::slot::Slot;
 use baton_protocol::node::Input;
-use baton_rollout::agent::controller::TrafficHook;
-use baton_rollout::agent::service::ServiceEvent;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -5,9 +5,9 @@ use core::time::Duration;
 
 use baton_base::id::ReleaseId;
 use baton_protocol::node::Input;
-use baton_rollout::agent::jobs::JobAction;
-use baton_rollout::cluster::job::RunId;
-use baton_rollout::cluster::task::TaskOutcome;
+use baton_rollout::job::agent::JobAction;
+use baton_rollout::job::state::RunId;
+use baton_rollout::task::state::TaskOutcome;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,14 +2,14 @@
 
 use core::time::Duration;
 
+use baton_agent::service::ServiceEvent;
+use baton_agent::warm_up::WarmUp;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, VoterId};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Input, Node, OperationError};
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::warm_up::WarmUp;
 use baton_traffic::balancer::weight::Weight;
 
 use crate::engine::daemon_events::DaemonEvent;

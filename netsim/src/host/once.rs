@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use baton_protocol::node::Input;
-use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::worker::state::WorkerLimits;
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};

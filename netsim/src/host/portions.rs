@@ -3,6 +3,7 @@
 
 use core::time::Duration;
 
+use baton_agent::releases::StoreEvent;
 use baton_base::codec;
 use baton_base::id::ReleaseId;
 use baton_base::limits::CHUNK_BYTES_MAX;
@@ -11,7 +12,6 @@ use baton_protocol::node::{Input, Operation};
 use baton_protocol::wire::Message;
 use baton_release::header::ReadHeader as _;
 use baton_release::portion::{Portion, PortionEvent, QUOTA_BYTES, SignedPortion};
-use baton_rollout::agent::releases::StoreEvent;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

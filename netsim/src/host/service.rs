@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction, TrafficHook};
+use baton_agent::port_owner::{ForeignProcess, Listener, PortCheck, PortCheckResult};
+use baton_agent::service::{Connections, ServiceEvent};
+use baton_agent::warm_up::WarmUp;
 use baton_base::id::ReleaseId;
 use baton_base::slot::Slot;
 use baton_protocol::node::settings::DecryptedRevision;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction, TrafficHook};
-use baton_rollout::agent::port_owner::{ForeignProcess, Listener, PortCheck, PortCheckResult};
-use baton_rollout::agent::service::{Connections, ServiceEvent};
-use baton_rollout::agent::warm_up::WarmUp;
 use baton_traffic::balancer::weight::Weight;
 
 use crate::engine::event::ProcessStep;

@@ -4,11 +4,11 @@
 use core::time::Duration;
 use std::sync::Arc;
 
+use baton_agent::controller::ServiceAction;
+use baton_agent::service::ServiceEvent;
 use baton_base::id::ReleaseId;
 use baton_base::slot::Slot;
 use baton_protocol::node::Input;
-use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::service::ServiceEvent;
 use baton_traffic::visit::{VisitResponse, VisitResult};
 
 use crate::engine::daemon_events::DaemonEvent;

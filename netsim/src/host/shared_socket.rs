@@ -7,10 +7,10 @@
 
 use core::time::Duration;
 
+use baton_agent::service::ServiceEvent;
 use baton_base::id::ReleaseId;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_rollout::agent::service::ServiceEvent;
 
 use crate::host::service::ProcessState;
 use crate::host::simulated_host::SimulatedHost;

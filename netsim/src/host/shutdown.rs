@@ -7,13 +7,12 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_agent::controller::TrafficHook;
+use baton_agent::service::{ProbeFailure, ServiceEvent};
+use baton_agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_protocol::node;
-use baton_rollout::agent::controller::TrafficHook;
-use baton_rollout::agent::service::ProbeFailure;
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 
 use crate::engine::event::{self, Event, Host};
 use crate::engine::world::World;

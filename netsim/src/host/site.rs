@@ -3,10 +3,10 @@
 
 use core::time::Duration;
 
+use baton_agent::controller::ServiceAction;
+use baton_agent::service::ServiceEvent;
 use baton_base::slot::Slot;
 use baton_protocol::node::Input;
-use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::service::ServiceEvent;
 use baton_traffic::visit::{VisitRequest, VisitResponse, VisitResult};
 
 use crate::engine::daemon_events::DaemonEvent;

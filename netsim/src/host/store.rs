@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use baton_agent::releases::{ManifestContents, StoreCommand, StoreEvent};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, NodeId, ReleaseId};
 use baton_base::rng::Rng;
@@ -13,7 +14,6 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{Bitmap, ObjectId, ReleasePart};
 use baton_release::portion::{Portion, PortionCommand, PortionEvent};
-use baton_rollout::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
 use serde::Deserialize;
 
 /// Release as its publisher built it, and how its service behaves when it runs.

@@ -5,8 +5,8 @@ use core::time::Duration;
 
 use baton_base::id::PermitId;
 use baton_protocol::node::Input;
-use baton_rollout::agent::task::TaskAction;
-use baton_rollout::cluster::task::{TaskOutcome, TaskRun};
+use baton_rollout::task::agent::TaskAction;
+use baton_rollout::task::state::{TaskOutcome, TaskRun};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

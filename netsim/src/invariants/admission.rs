@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
-use baton_rollout::cluster::permit::PermitKind;
+use baton_rollout::permit::state::PermitKind;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use baton_base::codec;
 use baton_base::id::LogIndex;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::engine::event::Host;
 

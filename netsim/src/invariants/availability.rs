@@ -18,8 +18,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::permit::{Permit, PermitKind, PermitPhase};
+use baton_rollout::permit::state::{Permit, PermitKind, PermitPhase};
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use super::cap::counts_against_cap;

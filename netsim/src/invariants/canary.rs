@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::policy::RolloutStrategy;
-use baton_rollout::cluster::rollout::Rollout;
+use baton_document::policy::RolloutStrategy;
+use baton_rollout::group::state::Group;
+use baton_rollout::rollout::state::Rollout;
+use baton_rollout::state::ClusterState;
 use baton_traffic::balancer::weight::Weight;
 
 use super::InvariantChecker;

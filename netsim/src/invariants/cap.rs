@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::MemberState;
-use baton_rollout::cluster::permit::{Permit, PermitPurpose};
+use baton_rollout::group::state::MemberState;
+use baton_rollout::permit::state::{Permit, PermitPurpose};
+use baton_rollout::state::ClusterState;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

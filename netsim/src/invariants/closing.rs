@@ -8,10 +8,10 @@
 //!
 //! Only the committed command is checked. A request alone closes nothing, and excuses nothing.
 
-use baton_rollout::cluster::command::{CloseProof, ClusterCommand};
-use baton_rollout::cluster::departure::Departure;
-use baton_rollout::cluster::permit::Permit;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::log::command::{CloseProof, ClusterCommand};
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::member::departure::Departure;
+use baton_rollout::permit::state::Permit;
 
 use super::InvariantChecker;
 use super::log::CommittedCommand;

@@ -8,8 +8,8 @@ use core::time::Duration;
 
 use baton_base::id::LogIndex;
 use baton_base::time::Instant;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::permit::{Permit, PermitKind};
+use baton_rollout::group::state::Group;
+use baton_rollout::permit::state::{Permit, PermitKind};
 
 use super::rollback::is_rolling_back;
 use crate::engine::world::World;

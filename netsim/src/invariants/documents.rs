@@ -3,8 +3,8 @@
 //! member leaves its group, only while it serves nobody.
 
 use baton_base::slot::Slot;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

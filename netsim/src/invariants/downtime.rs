@@ -1,8 +1,8 @@
 //! Invariant: a deployment restarts the only server of a group only with an admin's consent (rule
 //! Downtime). A server that can run two instances side by side needs none.
 
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::permit::{Permit, PermitKind};
+use baton_rollout::permit::state::{Permit, PermitKind};
+use baton_rollout::state::ClusterState;
 
 use super::rollback::is_rolling_back;
 use crate::run::mesh::group;

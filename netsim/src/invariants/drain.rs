@@ -8,9 +8,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_spec::service::OnTimeout;
 
 use crate::engine::event::Host;

@@ -13,9 +13,9 @@ use baton_base::disk::DiskKey;
 use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId, ReleaseId, Term, VoterId};
 use baton_mesh::consensus::{DurableVoterState, VoterMessage, VoterPromise};
 use baton_protocol::wire::Message;
-use baton_rollout::agent::journal::{Journal, JournalStep};
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::permit::Permit;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::permit::journal::{Journal, JournalStep};
+use baton_rollout::permit::state::Permit;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

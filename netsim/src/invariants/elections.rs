@@ -7,7 +7,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, Term, VoterId};
 use baton_mesh::consensus::VoterRole;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::engine::event::Host;
 

@@ -1,8 +1,8 @@
 //! Invariant: the first server of a rollout must prove ready on the release before any other server
 //! gets a permit to move to it (rule First alone).
 
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::MemberState;
+use baton_rollout::group::state::MemberState;
+use baton_rollout::state::ClusterState;
 
 use crate::run::mesh::group;
 

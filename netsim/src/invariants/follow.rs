@@ -3,7 +3,7 @@
 //! latest push gets its rollout.
 
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::host::follower::FOLLOWER;
 use crate::run::mesh::group;

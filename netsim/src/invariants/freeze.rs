@@ -4,7 +4,7 @@
 use core::ops::Range;
 
 use baton_base::time::UnixTime;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use crate::run::mesh::{EPOCH, group};
 

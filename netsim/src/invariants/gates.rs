@@ -3,8 +3,8 @@
 //! (rule Gates).
 
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::gate::GatedStage;
+use baton_rollout::gate::state::GatedStage;
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use crate::run::mesh::group;

@@ -7,10 +7,10 @@
 
 use core::time::Duration;
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::id::ReleaseId;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

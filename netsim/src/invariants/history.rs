@@ -14,7 +14,7 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 impl InvariantChecker {
-    /// Records that the machine of `host` has slept for the duration `duration`.
+    /// Records that the machine of `host` has slept for `duration`.
     pub(crate) fn record_sleep(
         &mut self,
         now: Instant,

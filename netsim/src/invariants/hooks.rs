@@ -2,8 +2,8 @@
 //! of use (rule Drain). Its server reports success only after the `AfterReady` hook has put it back
 //! (rule Closing).
 
-use baton_rollout::agent::controller::{ServiceAction, TrafficHook};
-use baton_rollout::cluster::command::CloseProof;
+use baton_agent::controller::{ServiceAction, TrafficHook};
+use baton_rollout::log::command::CloseProof;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::time::UnixTime;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::job::{RunId, RunResult, ScheduledJob};
-use baton_rollout::cluster::task::TaskOutcome;
-use baton_rollout::events::event::EventKind;
-use baton_rollout::events::observer::Observer;
+use baton_operations::events::event::EventKind;
+use baton_operations::events::observer::Observer;
+use baton_rollout::job::state::{RunId, RunResult, ScheduledJob};
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::TaskOutcome;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -9,7 +9,7 @@ use baton_base::level::Level;
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
 use baton_protocol::wire::Message;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::log::signed_command::VerifiedCommand;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -9,11 +9,11 @@ use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::consensus::{CommittedEntry, LogEntry};
 use baton_protocol::node::Node;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::job::RunId;
-use baton_rollout::cluster::permit::{Permit, PermitPhase};
-use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::job::state::RunId;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::permit::state::{Permit, PermitPhase};
+use baton_rollout::state::ClusterState;
 
 use super::{
     InvariantChecker, availability, cap, closing, first_alone, freeze, maintenance, operators,

@@ -1,12 +1,13 @@
 //! Invariant: a server in maintenance gets no traffic from the start of the work until its end,
 //! whatever happens to its daemon (rule Closing, for maintenance).
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::id::PermitId;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::maintenance::WorkState;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
-use baton_rollout::cluster::{AppliedEntry, ClusterState};
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::maintenance::state::WorkState;
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -60,6 +60,7 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_agent::controller::ServiceAction;
 use baton_base::codec;
 use baton_base::disk::{DiskKey, WriteBatch};
 use baton_base::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
@@ -69,11 +70,10 @@ use baton_base::time::Instant;
 use baton_mesh::consensus::Voter;
 use baton_protocol::node::{Node, Operation, OperationError, OperationResponse};
 use baton_protocol::wire::Message;
-use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::journal::Journal;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::signed_command::CommandEnvelope;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::CommandEnvelope;
+use baton_rollout::permit::journal::Journal;
+use baton_rollout::state::ClusterState;
 
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::TriggerEvent;
@@ -502,8 +502,8 @@ fn decode_relevant(frame: &[u8]) -> Option<Message> {
 #[cfg(test)]
 mod tests {
     use baton_base::rng::Rng;
-    use baton_rollout::cluster::command::JoinCandidate;
-    use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
+    use baton_rollout::log::command::JoinCandidate;
+    use baton_rollout::log::signed_command::{CommandAuthor, SignedCommand};
 
     use super::*;
     use crate::run::mesh::{MeshFixture, TokenVoters};

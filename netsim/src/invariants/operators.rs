@@ -1,7 +1,7 @@
 //! Invariant: an operator command takes effect only if an operator has signed it.
 
-use baton_rollout::cluster::AppliedEntry;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::signed_command::VerifiedCommand;
 
 /// Checks a command that was applied.
 pub(super) fn check(verified: &VerifiedCommand, applied: &AppliedEntry) -> Result<(), String> {

@@ -1,10 +1,10 @@
 //! Invariant: a key that may only deploy controls only its own rollouts (rule Own work). It may
 //! promote one only to give an approval that the rollout waits for.
 
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
-use baton_rollout::cluster::rollout::RolloutPhase;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::log::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
 
 /// Checks the change that a command has made.
 pub(super) fn check(

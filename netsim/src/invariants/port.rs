@@ -1,6 +1,6 @@
 //! Invariant: no service asks for traffic while another process answers on its port (rule Port).
 
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 
 use crate::engine::event::Host;
 use crate::host::service::{PortOwner, ServiceInstance};

@@ -3,13 +3,13 @@
 //! (rule Room).
 
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use super::log::CommittedCommand;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{group, site};
-use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::log::command::ClusterCommand;
 
 /// Checks the permits that one log entry grants.
 pub(super) fn check(

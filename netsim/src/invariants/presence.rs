@@ -7,13 +7,13 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::id::NodeId;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::{Group, MemberState};
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::group::state::{Group, MemberState};
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use super::log::CommittedCommand;

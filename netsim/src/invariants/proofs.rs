@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use baton_base::id::{Incarnation, NodeId, PermitId};
 use baton_base::time::Instant;
-use baton_rollout::cluster::command::CloseProof;
+use baton_rollout::log::command::CloseProof;
 
 use super::InvariantChecker;
 use super::cap::counts_against_cap;

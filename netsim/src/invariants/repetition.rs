@@ -1,9 +1,9 @@
 //! Invariant: repeating an operator command neither reverses nor duplicates the active rollout
 //! (rule Repetition).
 
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::log::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
 
 use crate::run::mesh::group;
 

@@ -9,14 +9,14 @@ use baton_base::id::{LogIndex, NodeId, NodeName};
 use baton_base::level::Level;
 use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Operation, OperationError, OperationResponse};
-use baton_rollout::cluster::balancers::BalancerCommand;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::command::RolloutOperation;
-use baton_rollout::cluster::event::{ClusterEvent, CommandRejection};
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::settings::SettingsCommand;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
-use baton_rollout::cluster::{AppliedEntry, ClusterState};
+use baton_rollout::group::state::Group;
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::log::event::{ClusterEvent, CommandRejection};
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::settings::command::SettingsCommand;
+use baton_rollout::state::ClusterState;
+use baton_traffic::balancer::state::BalancerCommand;
 
 #[derive(Debug)]
 struct CommittedRequest {
@@ -43,8 +43,8 @@ pub(super) struct ResponseLedger {
     responses: Vec<UnmatchedResponse>,
     /// Ranges of the log that the checker has not seen: after the first index, up to the second.
     skipped_ranges: Vec<(LogIndex, LogIndex)>,
-    /// Number of responses that the log explains. `excused` counts those that fall into a skipped
-    /// range.
+    /// Number of responses that the log explains. `excused_count` counts those that fall into a
+    /// skipped range.
     pub(super) explained_count: u64,
     pub(super) excused_count: u64,
 }
@@ -334,7 +334,7 @@ fn expected_response(
 #[cfg(test)]
 mod tests {
     use baton_mesh::consensus::CommittedEntry;
-    use baton_rollout::cluster::command::RolloutOperation;
+    use baton_rollout::log::command::RolloutOperation;
 
     use super::*;
 

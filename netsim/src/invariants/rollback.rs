@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
 use baton_guard::record::GuardResult;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::health::AlarmKind;
-use baton_rollout::cluster::permit::Permit;
-use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
-use baton_rollout::cluster::task::TaskOutcome;
+use baton_rollout::group::state::Group;
+use baton_rollout::health::state::AlarmKind;
+use baton_rollout::permit::state::Permit;
+use baton_rollout::rollout::state::{Rollout, RolloutPhase};
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::TaskOutcome;
 
 use super::InvariantChecker;
 use crate::engine::world::World;

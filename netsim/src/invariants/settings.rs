@@ -2,10 +2,10 @@
 //! servers that an operator has admitted can read a secret variable (rule Secrets).
 
 use baton_protocol::node::settings::ProcessSettings;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::settings::SettingsCommand;
-use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::VerifiedCommand;
+use baton_rollout::settings::command::SettingsCommand;
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

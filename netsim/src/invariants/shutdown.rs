@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use baton_rollout::agent::shutdown::REASON;
+use baton_agent::shutdown::REASON;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::id::{NodeId, PermitId, ReleaseId};
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::permit::Permit;
-use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
+use baton_rollout::group::state::Group;
+use baton_rollout::permit::state::Permit;
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::{RolloutTask, TaskOutcome};
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

@@ -4,14 +4,13 @@
 
 use core::time::Duration;
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::slot::Slot;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::blue_green::SwitchStep;
-use baton_rollout::cluster::command::{ClusterCommand, Decision, RolloutVerdict};
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::rollout::Rollout;
+use baton_rollout::group::state::Group;
+use baton_rollout::log::command::{ClusterCommand, Decision, RolloutVerdict};
+use baton_rollout::rollout::state::{Rollout, SwitchStep};
+use baton_rollout::state::ClusterState;
 
 use super::InvariantChecker;
 use super::log::CommittedCommand;

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::id::{PermitId, ReleaseId, RolloutId, TaskName};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{CloseProof, ClusterCommand};
-use baton_rollout::cluster::permit::Permit;
-use baton_rollout::cluster::rollout::RolloutPhase;
-use baton_rollout::cluster::task::{RolloutTask, TaskOutcome, TaskRun};
+use baton_rollout::log::command::{CloseProof, ClusterCommand};
+use baton_rollout::permit::state::Permit;
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::{RolloutTask, TaskOutcome, TaskRun};
 use baton_spec::task::TaskTime;
 
 use super::InvariantChecker;

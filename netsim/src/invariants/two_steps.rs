@@ -9,11 +9,11 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_agent::controller::ServiceAction;
 use baton_base::id::{Incarnation, NodeId, Nonce, PermitId};
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::permit::Permit;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::permit::state::Permit;
 
 use super::InvariantChecker;
 use crate::engine::event::Host;

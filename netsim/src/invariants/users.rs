@@ -9,14 +9,14 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use baton_agent::controller::{BalancerInstruction, ServiceAction};
 use baton_base::id::{NodeId, RolloutId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
+use baton_document::policy::OnFailure;
 use baton_guard::record::GuardResult;
-use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::policy::OnFailure;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::group::state::Group;
+use baton_rollout::rollout::state::RolloutPhase;
 
 use super::rollback;
 use crate::engine::event::Host;

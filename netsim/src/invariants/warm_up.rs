@@ -1,8 +1,8 @@
 //! Invariant: when an old and a new instance share a socket, the old one is not stopped while it is
 //! the only one that answers the probes (rule Warm-up).
 
+use baton_agent::controller::ServiceAction;
 use baton_base::slot::Slot;
-use baton_rollout::agent::controller::ServiceAction;
 
 use crate::engine::event::Host;
 use crate::host::shared_socket::SocketStart;

@@ -3,8 +3,8 @@
 //! release after the last server has moved to it.
 
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
 
 use crate::run::mesh::group;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use baton_base::id::NodeId;
-use baton_rollout::cluster::permit::Permit;
-use baton_rollout::cluster::zones::ZonePolicy;
+use baton_document::policy::ZonePolicy;
+use baton_rollout::permit::state::Permit;
 
 use super::InvariantChecker;
 use crate::host::simulated_host::SimulatedHost;
@@ -45,7 +45,7 @@ pub(super) fn check(
         super::site::service_permit(cluster, node).is_some_and(|peer_permit| {
             checker.used_permits.contains(&peer_permit.id)
                 && peer_permit.step().is_none_or(|step| {
-                    step.kind == baton_rollout::cluster::permit::PermitKind::Restart
+                    step.kind == baton_rollout::permit::state::PermitKind::Restart
                 })
         }) && checker.down_since.contains_key(&node)
     };

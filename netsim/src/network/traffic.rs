@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
+use baton_agent::releases::StoreEvent;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::{ConnectionEvent, NodeAddress};
 use baton_mesh::swarm::{ObjectId, PatchPolicy, ReleasePart, TransferEvent, UploadPolicy};
 use baton_protocol::node::Input;
-use baton_rollout::agent::releases::StoreEvent;
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use baton_base::id::PermitId;
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 /// Times of a closed permit, in virtual time from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

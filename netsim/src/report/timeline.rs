@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
-use baton_rollout::cluster::permit::Permit;
+use baton_rollout::permit::state::Permit;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;

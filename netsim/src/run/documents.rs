@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_base::slot::{SideBySide, Slot};
+use baton_document::GroupDocument;
+use baton_document::ports::slot_ports;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::ports::slot_ports;
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::ports::Ports;
 
 use super::driver::{POLL_INTERVAL, RunDriver};
 use super::mesh::group;
 use super::operators::submit;
 use crate::engine::event::Host;
 use crate::engine::world::World;
+use baton_agent::reloads::ReloadQueue;
+use baton_document::definition::ServiceLayout;
 use baton_operations::workflow::document_change::{ChangeObservation, ChangeTurn};
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
-use baton_rollout::agent::reloads::ReloadQueue;
-use baton_rollout::cluster::document::preview::{ChangePreview, ServerPreflight};
-use baton_rollout::cluster::settings::definition::ServiceLayout;
+use baton_rollout::group::preview::{ChangePreview, ServerPreflight};
 
 /// Average number of polls between two changes.
 const POLLS_PER_CHANGE: u64 = 40;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use baton_base::id::{PermitId, ReleaseId, RolloutId};
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
+use baton_document::policy::RolloutStrategy;
 use baton_protocol::node::{Node, Operation};
 use baton_release::header::ReadHeader as _;
-use baton_rollout::cluster::command::RolloutOperation;
-use baton_rollout::cluster::policy::RolloutStrategy;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::rollout::state::RolloutPhase;
 use baton_spec::task::{TaskSummary, TaskTime};
 
 use crate::engine::event::{Event, Host};

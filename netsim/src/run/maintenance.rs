@@ -7,7 +7,7 @@ use core::time::Duration;
 use baton_base::id::{MaintenanceId, NodeId, PermitId};
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::maintenance::state::WorkState;
 
 use crate::engine::world::World;
 use crate::run::driver::RunDriver;

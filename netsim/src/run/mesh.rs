@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_agent::releases::ManifestContents;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{
     BootId, ChunkHash, GateName, GroupName, LogIndex, MeshId, MeshName, NodeId, Sequence, Version,
@@ -19,17 +20,14 @@ use baton_mesh::trust::token::{
     JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
 };
 use baton_protocol::node::NodeConfig;
-use baton_release::header::Header;
-use baton_release::header::SignHeader as _;
-use baton_release::header::SourceKind;
+use baton_release::header::{Header, SignHeader as _, SourceKind};
 use baton_release::origin::Origin;
-use baton_rollout::agent::releases::ManifestContents;
-use baton_rollout::cluster::group::Ports;
 use baton_spec::job::JobSummary;
 use baton_spec::service::{
     DrainSpec, OnTimeout, ProcessSpec, Readiness, ReadinessProbe, ServiceSpec,
 };
 use baton_spec::task::TaskSummary;
+use baton_traffic::balancer::ports::Ports;
 
 use crate::engine::event::Host;
 use crate::host::store::{ReleaseBehavior, SimulatedRelease};

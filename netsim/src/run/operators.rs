@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, NodeName, ReleaseId, RolloutId};
+use baton_document::policy::cap::Cap;
+use baton_document::policy::{PolicyChange, RolloutStrategy};
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
-use baton_rollout::cluster::group::MemberState;
-use baton_rollout::cluster::permit::{Permit, RolloutStep};
-use baton_rollout::cluster::policy::{PolicyChange, RolloutStrategy};
-use baton_rollout::cluster::rollback::RollbackLimits;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::group::state::MemberState;
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::permit::state::{Permit, RolloutStep};
+use baton_rollout::rollout::state::{RollbackLimits, RolloutDirection, RolloutPhase};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

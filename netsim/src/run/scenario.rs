@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use baton_base::level::Level;
 use baton_base::slot::SideBySide;
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::policy::{PolicyChange, RolloutStrategy};
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_document::policy::cap::Cap;
+use baton_document::policy::{PolicyChange, RolloutStrategy};
+use baton_rollout::rollout::state::RolloutPhase;
 use baton_spec::service::OnTimeout;
 use serde::Deserialize;
 

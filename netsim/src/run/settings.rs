@@ -4,16 +4,17 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_base::secret::Secret;
 use baton_mesh::trust::certificate::ServerRights;
 use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
 use baton_protocol::node::settings::DecryptedRevision;
-use baton_rollout::cluster::settings::consistency::{Consistency, ConsistencyReport};
-use baton_rollout::cluster::settings::edit::SettingsEdit;
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::revision::SettingsActivation;
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_rollout::settings::command::SettingsActivation;
+use baton_rollout::settings::consistency::ConsistencyReport;
+use baton_rollout::settings::edit::SettingsEdit;
+use baton_rollout::settings::state::Consistency;
+use baton_traffic::site::snippets::ConfigSnippets;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::MemberState;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::group::state::MemberState;
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
 use baton_traffic::balancer::weight::Weight;
 
 use crate::engine::event::Host;

@@ -8,9 +8,9 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_base::rng::Rng;
 use baton_base::slot::SideBySide;
 use baton_base::time::Instant;
+use baton_document::policy::cap::Cap;
+use baton_document::policy::{PolicyChange, RolloutStrategy};
 use baton_mesh::swarm::AnnounceTiming;
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::policy::{PolicyChange, RolloutStrategy};
 
 use crate::engine::event::Host;
 use crate::host::balancer::BalancerParams;

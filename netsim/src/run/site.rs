@@ -5,10 +5,10 @@ use core::time::Duration;
 
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
+use baton_document::policy::PolicyChange;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
-use baton_rollout::cluster::policy::PolicyChange;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::rollout::state::{RolloutDirection, RolloutPhase};
 use baton_spec::task::{TaskSummary, TaskTime};
 
 use crate::engine::world::World;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use baton_operations::workflow::turns::{TurnCandidate, TurnPlan};
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
+use baton_rollout::maintenance::state::{MaintenanceKind, WorkState};
 
 use super::driver::{POLL_INTERVAL, RunDriver};
 use super::mesh::group;

@@ -12,13 +12,14 @@ use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::{self, Voter};
 use baton_protocol::node::NodeConfig;
 use baton_protocol::state::ReplicatedState;
-use baton_rollout::agent::journal::Journal;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{
-    ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutDirection, RolloutVerdict,
+use baton_rollout::log::command::{
+    ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutVerdict,
 };
-use baton_rollout::cluster::group::Ports;
-use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
+use baton_rollout::log::signed_command::{LogCommand, SignedCommand};
+use baton_rollout::permit::journal::Journal;
+use baton_rollout::rollout::state::RolloutDirection;
+use baton_rollout::state::ClusterState;
+use baton_traffic::balancer::ports::Ports;
 
 use crate::host::store::SimulatedRelease;
 use crate::run::mesh::{EPOCH, group, mesh_name};

@@ -14,11 +14,11 @@ use core::time::Duration;
 use baton_base::id::ReleaseId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
+use baton_document::policy::cap::Cap;
 use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::rollout::RolloutPhase;
-use baton_rollout::coordinator::voters::desired_voter_count;
+use baton_rollout::member::leader::voters::desired_voter_count;
+use baton_rollout::rollout::state::RolloutPhase;
 use serde::Serialize;
 
 use crate::engine::event::{Event, Host};

@@ -42,7 +42,7 @@ impl BuildMessage {
     }
 }
 
-/// Body of a [`SignedBuildRequest`](baton_rollout::cluster::build_request::SignedBuildRequest).
+/// Body of a [`SignedBuildRequest`](baton_rollout::release::build_request::SignedBuildRequest).
 /// Every request is safe to retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BuildJobRequest {

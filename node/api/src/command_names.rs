@@ -30,7 +30,7 @@ pub fn with_current_names(text: impl ToString) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_rollout::cluster::event::CommandRejection;
+    use baton_rollout::log::event::CommandRejection;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Request and response types for a group's document: all of the group's settings as one value,
 //! which is read and replaced as a whole.
 
-use baton_rollout::cluster::document::GroupDocument;
+use baton_document::GroupDocument;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::SettingsView;

@@ -141,8 +141,7 @@ mod tests {
     #[test]
     fn refusal_has_its_commands_as_typed_fixes() {
         let (rollout, group) = ("r7".parse().unwrap(), "web".parse().unwrap());
-        let rejection =
-            baton_rollout::cluster::event::CommandRejection::Conflict { rollout, group };
+        let rejection = baton_rollout::log::event::CommandRejection::Conflict { rollout, group };
         let error = ApiError::from(OperationError::Conflict(rejection.explain()));
         assert_eq!(error.fixes, [Fix::wait_for_rollout("web"), Fix::abort("web")]);
         assert!(error.fixes.iter().all(|fix| error.error.contains(&fix.to_string())), "{error:?}");

@@ -3,9 +3,9 @@
 
 use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::Instant;
+use baton_document::policy::Policy;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::policy::Policy;
-use baton_rollout::events::observer::MemberOutage;
+use baton_rollout::health::leader::reports::MemberOutage;
 use serde::{Deserialize, Serialize};
 
 use super::view;

@@ -39,7 +39,7 @@ pub mod view;
 pub mod wait;
 pub mod wall_clock;
 
-pub use baton_rollout::fix;
-pub use baton_rollout::problem as problems;
+pub use baton_problem as problems;
+pub use baton_problem::fix;
 pub use command_names::with_current_names;
 pub use leader_query::LeaderQuery;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use baton_base::time::UnixTime;
-use baton_rollout::events::event::MonitorEvent;
+use baton_operations::events::event::MonitorEvent;
 use serde::{Deserialize, Serialize};
 
 /// Number of an event on one node. Later events have higher ones.

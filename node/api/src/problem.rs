@@ -1,6 +1,6 @@
 //! Turns the problems of a planned change into a command's warnings, or into its refusal.
 
-pub use baton_rollout::problem::{Problem, ProblemKind};
+pub use baton_problem::{Problem, ProblemKind};
 
 use crate::context::ClientContext;
 use crate::exit::{CommandError, Exit};

@@ -3,7 +3,7 @@
 
 use baton_base::id::{GroupName, NodeId};
 use baton_mesh::signed_header::SignedHeader;
-use baton_rollout::cluster::log_access::LogAccessPass;
+use baton_rollout::group::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 
 use crate::output::OutputQuery;
@@ -24,7 +24,7 @@ pub struct DraftRequest {
 /// Operator command for the client to sign.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CommandDraft {
-    /// Encoded [`CommandEnvelope`](baton_rollout::cluster::signed_command::CommandEnvelope).
+    /// Encoded [`CommandEnvelope`](baton_rollout::log::signed_command::CommandEnvelope).
     pub statement: Vec<u8>,
     /// Header of the release that the command names, as signed by its publisher.
     pub release: SignedHeader,

@@ -3,17 +3,17 @@
 
 use std::path::PathBuf;
 
-use baton_base::id::ChunkHash;
-use baton_base::id::{GroupName, MaintenanceId, NodeName, ServiceName, Version};
+use baton_base::id::{ChunkHash, GroupName, MaintenanceId, NodeName, ServiceName, Version};
+use baton_document::policy::PolicyChange;
 use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::build::BuildRecord;
 use baton_release::header::SourceKind;
 use baton_release::origin::Origin;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
-use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::maintenance::state::{MaintenanceKind, WorkState};
+use baton_rollout::rollout::state::RolloutDirection;
 use serde::{Deserialize, Serialize};
 
 use super::monitoring::EventId;
@@ -369,7 +369,7 @@ pub struct EventsQuery {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SuspensionRequest {
     /// Kind of the suspension.
-    pub kind: baton_rollout::cluster::suspension::SuspensionKind,
+    pub kind: baton_rollout::settings::state::SuspensionKind,
     /// Reason; without one, the suspension ends.
     pub reason: Option<String>,
     /// Person who acts.

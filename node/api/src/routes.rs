@@ -8,9 +8,9 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 
 use baton_mesh::trust::certificate::NodeCertificate;
-use baton_rollout::cluster::document::preview::ChangePreview;
-use baton_rollout::cluster::signed_command::ExternallySignedCommand;
-use baton_rollout::coordinator::deploy_queue::QueueTicket;
+use baton_operations::deploy_queue::QueueTicket;
+use baton_rollout::group::preview::ChangePreview;
+use baton_rollout::log::signed_command::ExternallySignedCommand;
 use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
+use baton_base::secret::Secret;
+use baton_document::GroupDocument;
+use baton_document::definition::{BuildLocation, GroupDomains, GroupKind};
+use baton_document::site::SiteSettings;
 use baton_operations::proxy_chain::{ChainBalancer, ProxyChain};
 use baton_protocol::node::Node;
 use baton_release::build::EarlierBuild;
 use baton_release::header::Header;
 use baton_release::trust::release;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::site::SiteSettings;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::settings::definition::{BuildLocation, GroupDomains, GroupKind};
-use baton_rollout::cluster::settings::edit::VariableScope;
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
+use baton_rollout::group::state::Group;
+use baton_rollout::settings::state::VariableScope;
+use baton_rollout::state::ClusterState;
 use baton_traffic::balancer::external::ExternalBalancer;
+use baton_traffic::site::snippets::{ConfigSnippets, SnippetTarget};
 use serde::{Deserialize, Serialize};
 
 /// Request to define a group, or to add to its definition.

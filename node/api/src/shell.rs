@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use baton_rollout::legacy_text;
+use baton_problem::fix::prose;
 
 use crate::fix::{Fix, ShellContext};
 
@@ -41,7 +41,7 @@ pub fn adapt(text: &str, fixes: &[Fix]) -> String {
         return text.to_owned();
     }
     let replace = |text: String, fix: &Fix| text.replacen(&fix.to_string(), &fix.parts(shell).1, 1);
-    legacy_text::adapt_commands(&fixes.iter().fold(text.to_owned(), replace), shell)
+    prose::adapt_commands(&fixes.iter().fold(text.to_owned(), replace), shell)
 }
 
 #[cfg(test)]

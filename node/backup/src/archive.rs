@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::codec;
 use baton_base::id::{MeshId, MeshName, ReleaseId};
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 use data_encoding::BASE64;
 use serde::Deserialize;
 

@@ -10,8 +10,8 @@ use baton_base::id::{MeshId, ReleaseId};
 use baton_mesh::trust::credential::Signer;
 use baton_release::header::ReadHeader as _;
 use baton_release::trust::release;
-use baton_rollout::agent::journal::{Journal, JournalStep};
-use baton_rollout::cluster::release::RegisteredRelease;
+use baton_rollout::permit::journal::{Journal, JournalStep};
+use baton_rollout::release::state::RegisteredRelease;
 
 use super::archive::MeshArchive;
 use super::{

@@ -17,7 +17,7 @@ pub mod migration;
 use std::path::Path;
 
 use baton_base::codec;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use baton_files::access::FileAccess;
 use baton_host::store;

@@ -13,7 +13,7 @@ use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{self, Store};
 use baton_node::state_db::{self, STATE_FILE};
 use baton_protocol::node::Migration;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 use super::{MeshRestoreError, create_private_directory, format_v1, io_error, unreadable};
 
@@ -115,7 +115,7 @@ fn summary(dir: &Path, format: u8, state: &ClusterState) -> MigrationSummary {
 }
 
 fn outcomes(migration: &Migration) -> Vec<(LogIndex, String)> {
-    let describe = |applied: &baton_rollout::cluster::AppliedEntry| {
+    let describe = |applied: &baton_rollout::log::apply::AppliedEntry| {
         let audited = migration.state.audit().tail().find(|it| it.index == applied.index);
         let rejection = applied.outcome.as_ref().err().map(|it| format!("refused: {it}"));
         let parts =

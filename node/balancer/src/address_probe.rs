@@ -4,11 +4,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use baton_agent::server_list::host_of;
 use baton_base::id::NodeId;
 use baton_base::slot::Slot;
 use baton_operations::address_choice::{self, AddressPreference, AddressProbe};
-use baton_rollout::agent::server_list::host_of;
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::ports::Ports;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::net::TcpStream;

@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_agent::server_list::ServerList;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::slot::ServerName;
-use baton_rollout::agent::server_list::ServerList;
 use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, BalancerStatus};
 use baton_traffic::visit::BalancerSite;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

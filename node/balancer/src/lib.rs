@@ -31,11 +31,11 @@ pub mod state_file;
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_agent::server_list::ServerList;
 use baton_base::id::GroupName;
-use baton_rollout::agent::config_warning::BalancerConfigWarning;
-use baton_rollout::agent::server_list::ServerList;
-use baton_rollout::cluster::suspension::ClosureReport;
+use baton_traffic::balancer::config_warning::BalancerConfigWarning;
 use baton_traffic::balancer::reading::BalancerStatus;
+use baton_traffic::site::closure::ClosureReport;
 use baton_traffic::visit::BalancerSite;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};

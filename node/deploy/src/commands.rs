@@ -8,8 +8,8 @@ use baton_base::id::{GroupName, MeshId, ServiceName};
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
 use baton_release::trust::release::{self, TrustedRelease};
-use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
-use baton_rollout::cluster::signed_command::{CommandEnvelope, ExternallySignedCommand};
+use baton_rollout::log::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::log::signed_command::{CommandEnvelope, ExternallySignedCommand};
 
 use baton_api::client::ApiClient;
 use baton_api::context::user_name;
@@ -127,7 +127,8 @@ mod tests {
     use baton_mesh::trust::key::SecretKey;
     use baton_release::header::SignHeader as _;
     use baton_release::header::SourceKind;
-    use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
+    use baton_rollout::log::command::NewRollout;
+    use baton_rollout::rollout::state::RolloutDirection;
     use baton_spec::service::MINIMAL_FILE;
 
     use super::*;

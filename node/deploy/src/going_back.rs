@@ -2,7 +2,7 @@
 //! thereby decline its canary, with the job that otherwise goes back to an earlier release.
 
 use baton_base::id::{GroupName, Version};
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 
 use crate::commands::control_rollout;
 use baton_api::context::ClientContext;

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use baton_api::wait::observe_until;
 use baton_base::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
-use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::rollout::state::RolloutDirection;
 use serde::{Deserialize, Serialize};
 
 use crate::build::BuildTarget;

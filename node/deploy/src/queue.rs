@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
-use baton_rollout::coordinator::deploy_queue::{QueueTicket, TICKETS_MAX};
+use baton_operations::deploy_queue::{QueueTicket, TICKETS_MAX};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -3,11 +3,11 @@
 //! The first command may have ended at any point, or may still run because its server has not
 //! noticed the loss. The second command watches the same [job](crate::job), or reuses its release.
 //! The replicated log then decides whether the second command follows the existing rollout or
-//! retries it: see [`baton_rollout::cluster::repeated_command`].
+//! retries it: see [`baton_rollout::rollout::repeated_command`].
 
 use baton_base::id::Version;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::rollout::state::RolloutDirection;
 
 use super::{DeployOptions, plan, seeding};
 use crate::build;

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::snippets::{
+use baton_base::secret::Secret;
+use baton_traffic::site::snippets::{
     ConfigSnippets, SNIPPET_FILES_MAX, SNIPPETS_BYTES_MAX, SnippetTarget,
 };
 

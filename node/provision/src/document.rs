@@ -7,7 +7,7 @@ use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::GroupName;
-use baton_rollout::cluster::document::GroupDocument;
+use baton_document::GroupDocument;
 
 /// How long a change is tried again while other changes get in first.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -30,7 +30,7 @@ pub fn is_waiting() -> bool {
     Path::new(WAIT_FILE).exists()
 }
 
-/// Lets the units start, except those of the `stale_groups` groups.
+/// Lets the units start, except those of `stale_groups`.
 pub fn resume<'a>(stale_groups: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>) {
     for (group, config) in stale_groups {
         tracing::info!(%group, "this server has missed a rollout, and starts the service only with the group's release");

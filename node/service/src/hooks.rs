@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use baton_base::id::{GroupName, NodeName};
+use baton_document::activation::is_url;
 use baton_files::access::FileAccess;
-use baton_rollout::cluster::document::activation::is_url;
 use baton_spec::service::{Readiness, ReadinessProbe};
 use tokio::process::Command;
 use tokio::sync::Mutex;

@@ -13,7 +13,7 @@ use baton_base::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
 use baton_base::slot::{InstanceName, Slot};
 use baton_protocol::node::settings::DecryptedRevision;
 use baton_release::header::{ReadHeader as _, SourceKind};
-use baton_rollout::cluster::job::RunId;
+use baton_rollout::job::state::RunId;
 use baton_spec::container::ContainerSpec;
 use baton_spec::service::{LISTEN_IP_VARIABLE, Readiness, ReadinessProbe, ServiceSpec, fill};
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use baton_base::id::ReleaseId;
 use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_base::time::UnixTime;
-use baton_rollout::agent::jobs::LeftoverProcesses;
-use baton_rollout::cluster::job::RunId;
+use baton_rollout::job::agent::LeftoverProcesses;
+use baton_rollout::job::state::RunId;
 use serde::{Deserialize, Serialize};
 
 use super::shim::SOCKET_FILE;

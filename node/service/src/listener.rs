@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use baton_agent::port_owner::{ForeignProcess, Listener};
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::port_owner::{ForeignProcess, Listener};
 
 use baton_host::{processes, tcp_table};
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use procfs_core::{FromRead as _, Meminfo};
 
-use baton_rollout::agent::report::MemoryShortage;
+use baton_rollout::health::report::MemoryShortage;
 
 /// Number of processes of one service that are counted.
 const PROCESSES_MAX: usize = 4096;

@@ -9,8 +9,8 @@ use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{DecryptedRevision, ProcessSettings};
-use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
-use baton_rollout::cluster::port_access::PortAccess;
+use baton_rollout::balancer::port_access::PortAccess;
+use baton_rollout::release::closed_paths::InheritedClosedPaths;
 use baton_spec::service::ServiceSpec;
 use tokio::sync::watch;
 

@@ -6,12 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_agent::service::RoomFailure;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_base::slot::Slot;
 use baton_release::header::SourceKind;
-use baton_rollout::agent::service::RoomFailure;
 
 use super::directory::{GroupDirectory, LinkMode, persist};
 use super::home::{HOMES_DIR, make_private_directory};

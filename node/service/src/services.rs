@@ -8,17 +8,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use baton_agent::removed_groups::ServiceRemains;
+use baton_agent::service::ServiceEvent;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::ReleaseId;
-use baton_base::id::{GroupName, NodeName, PermitId};
+use baton_base::id::{GroupName, NodeName, PermitId, ReleaseId};
 use baton_base::slot::{InstanceName, Slot};
 use baton_protocol::node::settings::ProcessSettings;
-use baton_rollout::agent::jobs::JobAction;
-use baton_rollout::agent::removed_groups::ServiceRemains;
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::worker_limits::WorkerLimits;
-use baton_rollout::cluster::task::TaskOutcome;
+use baton_rollout::job::agent::JobAction;
+use baton_rollout::task::agent::TaskAction;
+use baton_rollout::task::state::TaskOutcome;
+use baton_rollout::worker::state::WorkerLimits;
 use tokio::sync::mpsc;
 
 use super::directory::{DeployNotes, ViewDraft};

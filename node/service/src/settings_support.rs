@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::document::activation::Activation;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
+use baton_document::activation::Activation;
+use baton_document::definition::{GroupKind, ServiceLayout};
+use baton_rollout::group::state::Group;
 use baton_spec::service::{self, ServiceSpec};
 use baton_spec::site::SiteRules;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_host::nginx::{maintenance, private_files};
-use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::worker::state::WorkerLimits;
 use baton_spec::private_files::PrivateFile;
 use baton_spec::site::SiteRules;
 

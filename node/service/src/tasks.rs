@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_base::limits::JOB_STOP_TIMEOUT;
-use baton_rollout::agent::jobs::JobAction;
-use baton_rollout::agent::task::TaskAction;
-use baton_rollout::cluster::task::{TaskOutcome, TaskRun};
+use baton_rollout::job::agent::JobAction;
+use baton_rollout::task::agent::TaskAction;
+use baton_rollout::task::state::{TaskOutcome, TaskRun};
 use tokio::time::{Instant, sleep_until};
 
 use super::launch::{Launcher, TaskLaunch, TaskTrigger};

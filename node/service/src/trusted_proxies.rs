@@ -21,7 +21,7 @@ use baton_base::collect::CollectTree as _;
 use baton_files::access::FileAccess;
 use baton_files::image::ImageSettings;
 use baton_host::store::write_atomically;
-use baton_rollout::cluster::trusted_proxies::TRUSTED_PROXIES_VAR;
+use baton_rollout::balancer::trusted_proxies::TRUSTED_PROXIES_VAR;
 
 /// File that holds the variable's value at the last start of an instance.
 const FILE: &str = "trusted-proxies";

@@ -45,8 +45,8 @@ impl Launcher {
         Ok(setup.unmigrated_paths)
     }
 
-    /// Returns the error for a task whose data, at the `unmigrated_paths` paths, is still inside
-    /// the running container.
+    /// Returns the error for a task whose data at `unmigrated_paths` is still inside the running
+    /// container.
     pub(crate) fn task_blocked_message(&self, unmigrated_paths: &[PathBuf]) -> String {
         // A restart keeps only the volumes of the release in service, and would delete the other
         // paths.

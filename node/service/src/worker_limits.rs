@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::worker::state::WorkerLimits;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::boot;

@@ -3,7 +3,7 @@
 use baton_api::fix::Fix;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::text::{list_paths, override_warning};
-use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
+use baton_document::definition::{GroupKind, ServiceLayout};
 use baton_service::settings_support::{LocalGroupSettings, RequestedSettings};
 use baton_spec::site::SiteRules;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use baton_base::id::GroupName;
 use baton_base::slot::Slot;
 use baton_protocol::node::Input;
-use baton_rollout::agent::jobs::JobAction;
-use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::worker_limits::WorkerLimits;
-use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
+use baton_rollout::job::agent::JobAction;
+use baton_rollout::task::agent::TaskAction;
+use baton_rollout::worker::state::WorkerLimits;
+use baton_traffic::site::closure::{ClosureReport, SiteClosure};
 
 use super::{Driver, active_slot};
 use baton_host::clock;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use baton_base::id::GroupName;
 use baton_mesh::membership::NodeAddress;
+use baton_problem::fix::Explanation;
 use baton_protocol::node::StartError;
-use baton_rollout::fix::Explanation;
 
 use crate::join::JoinError;
 use crate::restore::MeshRestoreError;

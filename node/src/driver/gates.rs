@@ -3,7 +3,7 @@
 
 use baton_guard::gates::GateResult;
 use baton_protocol::node::Input;
-use baton_rollout::agent::gates::GateMeasurement;
+use baton_rollout::gate::agent::GateMeasurement;
 
 use super::Driver;
 use crate::gates::{GateTarget, measure};

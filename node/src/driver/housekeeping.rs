@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use baton_agent::releases::StoreEvent;
 use baton_protocol::node::{Input, NodeDiagnostic};
-use baton_rollout::agent::releases::StoreEvent;
-use baton_rollout::agent::report::WriteFault;
+use baton_rollout::health::report::WriteFault;
 
 use super::Driver;
 use crate::disk_reserve::DiskReserve;

@@ -44,6 +44,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_agent::releases::{CheckScope, StoreCommand, StoreEvent};
+use baton_agent::service::ServiceEvent;
 use baton_base::id::{GroupName, LogIndex};
 use baton_base::machine::Machine as _;
 use baton_base::slot::{InstanceName, Slot};
@@ -52,17 +54,14 @@ use baton_mesh::membership::{ConnectionCommand, NodeAddress, Roster};
 use baton_mesh::swarm::TransferCommand;
 use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Input, Node, Output};
-use baton_rollout::agent::releases::{CheckScope, StoreCommand, StoreEvent};
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::cluster::permit::Permit;
+use baton_rollout::permit::state::Permit;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::state_db::{STATE_FILE, StateWriter, WriteResult};
 use baton_balancer as balancer;
-use baton_balancer::BalancerObservation;
 use baton_balancer::nginx::NginxController;
-use baton_balancer::{HaProxyClient, haproxy, state_file};
+use baton_balancer::{BalancerObservation, HaProxyClient, haproxy, state_file};
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
 use baton_host::{clock, keys, memory};

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
+use baton_agent::releases::StoreEvent;
 use baton_base::id::ReleaseId;
 use baton_base::limits::CHUNK_BYTES_MAX;
 use baton_files::error::StoreError;
@@ -12,7 +13,6 @@ use baton_host::store::Store;
 use baton_mesh::compression::{DecompressError, Encoding};
 use baton_mesh::swarm::{ReleasePart, TransferEvent};
 use baton_net::BulkEvent;
-use baton_rollout::agent::releases::StoreEvent;
 use tokio::sync::mpsc;
 
 use super::patches;

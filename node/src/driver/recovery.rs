@@ -15,9 +15,9 @@ use baton_base::id::{Incarnation, MeshId, NodeName};
 use baton_host::keys;
 use baton_host::store::write_atomically;
 use baton_mesh::trust::token::MeshContacts;
+use baton_problem::fix::{Explanation, Fix, explain};
 use baton_protocol::node::Node;
-use baton_rollout::cluster::roster::Member;
-use baton_rollout::fix::{Explanation, Fix, explain};
+use baton_rollout::member::state::Member;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

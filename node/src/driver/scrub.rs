@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::sleep;
 use std::time::Duration;
 
+use baton_agent::releases::{CheckScope, StoreEvent};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_files::file::replace_private;
 use baton_host::modified_files::ModifiedFiles;
 use baton_host::store::Store;
 use baton_protocol::node::Input;
-use baton_rollout::agent::releases::{CheckScope, StoreEvent};
 use baton_service::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -9,20 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use baton_base::id::Sequence;
-use baton_base::id::{ChunkHash, MeshId, NodeId};
+use baton_agent::releases::StoreEvent;
+use baton_base::id::{ChunkHash, MeshId, NodeId, Sequence};
 use baton_base::level::Level;
 use baton_host::priority::run_at_low_priority;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::node::{Input, Node};
-use baton_release::header::ReadHeader as _;
-use baton_release::header::SourceKind;
+use baton_release::header::{ReadHeader as _, SourceKind};
 use baton_release::portion::{Portion, PortionEvent};
 use baton_release::trust::release::{self, ReleaseError};
-use baton_rollout::agent::releases::StoreEvent;
-use baton_rollout::cluster::event::CommandRejection;
+use baton_rollout::log::event::CommandRejection;
 use baton_upload::UploadReceiver;
 use tokio::sync::{mpsc, oneshot};
 
@@ -30,17 +28,15 @@ use super::Driver;
 use super::handle::{SeedError, SeedSpec, SeededRelease, SeededUpload};
 use super::pack_progress::PackTracker;
 use super::storage::{contents, contents_of};
-use baton_files::error::IoContext as _;
-use baton_files::error::{SourceError, StoreError};
+use baton_files::error::{IoContext as _, SourceError, StoreError};
 use baton_files::runnable::check_runnable;
 use baton_host::build_job::BuildJob;
-use baton_host::clock;
 use baton_host::config::UnitConfig;
 use baton_host::store::{
     PackProgress, PackRequest, PackedRelease, PortionSink, ReleaseDescription, ReleaseFile, Store,
     release_file_head,
 };
-use baton_host::versions;
+use baton_host::{clock, versions};
 use baton_service::container::ContainerEngines;
 
 /// How long a seed waits for an older release to be removed. After that it retries anyway.

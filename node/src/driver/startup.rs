@@ -12,7 +12,7 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, NodeConfig};
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::ports::Ports;
 
 use super::identity::NodeIdentity;
 use super::{NodeError, local_addresses, upgrade_time};

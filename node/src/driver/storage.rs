@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
+use baton_agent::releases::{CheckScope, ManifestContents, StoreCommand, StoreEvent};
 use baton_base::id::ReleaseId;
-use baton_host::priority::run_at_low_priority;
-use baton_host::priority::spawn_low_priority;
+use baton_host::priority::{run_at_low_priority, spawn_low_priority};
 use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_release::manifest::Manifest;
 use baton_release::portion::{PortionCommand, PortionEvent};
-use baton_rollout::agent::releases::{CheckScope, ManifestContents, StoreCommand, StoreEvent};
 use tokio::sync::mpsc;
 
 use super::payload_cache::PayloadCache;

@@ -5,15 +5,15 @@ mod prometheus;
 
 use std::time::Duration;
 
+use baton_agent::server_list::host_of;
 use baton_base::id::{GroupName, NodeId, NodeName, Version};
 use baton_guard::gates::GateResult;
 use baton_mesh::membership::NodeAddress;
 use baton_operations::address_choice::AddressPreference;
-use baton_rollout::agent::server_list::host_of;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::group::Ports;
-use baton_rollout::cluster::rollout::Rollout;
+use baton_rollout::group::state::Group;
+use baton_rollout::rollout::state::Rollout;
+use baton_rollout::state::ClusterState;
+use baton_traffic::balancer::ports::Ports;
 use futures::future::join_all;
 use tokio::process::Command;
 use tokio::time::timeout;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
-use baton_rollout::cluster::build_request::BuildRejection;
-use baton_rollout::cluster::settings::BuildVariables;
+use baton_rollout::release::build_request::BuildRejection;
+use baton_rollout::settings::builds::BuildVariables;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;

@@ -8,7 +8,7 @@ use baton_base::id::{GroupName, KeyId, LogIndex};
 use baton_base::level::Level;
 use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::build_request::SignedBuildRequest;
+use baton_rollout::release::build_request::SignedBuildRequest;
 use serde::Serialize;
 
 use baton_api::build_job::{BuildJobRequest, BuildMessage, JobId};

@@ -10,9 +10,9 @@ use axum::response::{IntoResponse, Response};
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
 use baton_guard::request_counts::RequestCount;
+use baton_operations::events::event::EventKind;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::ServiceReport;
-use baton_rollout::events::event::EventKind;
+use baton_rollout::health::report::ServiceReport;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
 use super::notifications::DeliveryStats;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_operations::deploy_queue::QueueTicket;
 use baton_operations::monitor::claims::NotificationClaim;
-use baton_rollout::coordinator::deploy_queue::QueueTicket;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use baton_base::id::NodeId;
+use baton_operations::deploy_queue::DeployQueue;
 use baton_operations::monitor::claims::{ClaimResponse, Claims, NotificationClaim};
-use baton_rollout::coordinator::deploy_queue::DeployQueue;
 use baton_spec::intended::IntendedResponses;
 use futures::future::join_all;
 use tokio::sync::Semaphore;

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use baton_agent::releases::CheckScope;
 use baton_api::request::ScrubStep;
 use baton_api::view::{self, ReleaseTransferView, ServerScrub};
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_host::clock;
 use baton_protocol::node::Node;
-use baton_rollout::agent::releases::CheckScope;
-use baton_rollout::cluster::log_access::LogAccessPass;
+use baton_rollout::group::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::ScrubHandle;

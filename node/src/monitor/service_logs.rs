@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_protocol::node::Node;
-use baton_rollout::cluster::log_access::LogAccessPass;
+use baton_rollout::group::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 

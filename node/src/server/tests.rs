@@ -13,11 +13,10 @@ use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::KnownVoters;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
-use baton_release::header::SignHeader as _;
-use baton_release::header::SourceKind;
-use baton_rollout::cluster::command::RolloutDirection;
-use baton_rollout::cluster::group::Ports;
+use baton_release::header::{SignHeader as _, SourceKind};
+use baton_rollout::rollout::state::RolloutDirection;
 use baton_spec::service::MINIMAL_FILE;
+use baton_traffic::balancer::ports::Ports;
 use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, BalancerStatus};
 use tempfile::tempdir;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::text;
 use baton_files::access::FileAccess;
-use baton_rollout::agent::report::WriteFault;
+use baton_rollout::health::report::WriteFault;
 use redb::Database;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 

@@ -17,6 +17,7 @@ pub mod machine;
 pub mod mutant;
 pub mod path;
 pub mod rng;
+pub mod secret;
 pub mod slot;
 pub mod text;
 pub mod time;

@@ -19,7 +19,7 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TokenTerms};
 use baton_protocol::node::{Input, Node, NodeConfig, Output};
 use baton_protocol::wire::Message;
-use baton_rollout::cluster::command::JoinCandidate;
+use baton_rollout::log::command::JoinCandidate;
 use libfuzzer_sys::fuzz_target;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);

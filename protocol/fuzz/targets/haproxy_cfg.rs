@@ -51,8 +51,7 @@ use balancer_types as view;
 
 use balancer_types::{BalancerServer, BalancerView};
 use baton_files::text_file;
-use baton_rollout::cluster::policy::RolloutStrategy;
-use baton_rollout::fix;
+use baton_document::policy::RolloutStrategy;
 use baton_base::slot::Slot;
 use haproxy_config::{edit, files, settings};
 use libfuzzer_sys::fuzz_target;

@@ -27,7 +27,6 @@ use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 
 use baton_files::text_file;
-use baton_rollout::fix;
 use libfuzzer_sys::fuzz_target;
 use rustix::fs::{MemfdFlags, memfd_create};
 

@@ -7,7 +7,10 @@
 //! - [`shared_storage`]: whether servers see the same data
 
 pub mod address_choice;
+pub mod deploy_queue;
+pub mod events;
 pub mod follow;
+pub mod guard_outcome;
 pub mod monitor;
 pub mod proxy_chain;
 pub mod shared_storage;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupDomains, GroupKind};
+use baton_document::definition::{GroupDefinition, GroupDomains, GroupKind};
 use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

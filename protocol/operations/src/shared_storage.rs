@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use baton_rollout::cluster::settings::consistency::{Consistency, Inconsistency};
+use baton_rollout::settings::state::{Consistency, Inconsistency};
 
 /// Status of one path in which a service stores its users' files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

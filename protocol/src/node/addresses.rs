@@ -16,7 +16,7 @@ use baton_base::id::NodeId;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::{self, NodeAddress};
-use baton_rollout::cluster::roster::{ADDRESSES_MAX, Member};
+use baton_rollout::member::state::{ADDRESSES_MAX, Member};
 
 /// Interval between two searches for the daemon with the later incarnation (the counter of a node's
 /// starts).

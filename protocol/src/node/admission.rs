@@ -9,7 +9,7 @@ use crate::node::requests::Requester;
 use crate::wire::Message;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
-use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
+use baton_rollout::log::command::{ClusterCommand, JoinCandidate};
 
 /// Delay after a rejection. The cause, such as a wrong clock or a name in use, may go away, but
 /// each attempt adds a log entry.

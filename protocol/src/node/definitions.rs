@@ -8,8 +8,8 @@ use crate::node::Node;
 use baton_base::id::GroupName;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::settings::definition::LocalDefinition;
+use baton_document::definition::LocalDefinition;
+use baton_rollout::log::command::ClusterCommand;
 
 impl Node {
     /// Returns for each slot of a group whether it must move to another port.

@@ -13,6 +13,10 @@
 //! - A level is a version of the formats, and an incarnation is one run of a node's daemon.
 
 use crate::node::settings::ProcessSettings;
+use baton_agent::controller::ServiceAction;
+use baton_agent::releases::{StoreCommand, StoreEvent};
+use baton_agent::removed_groups::ServiceRemains;
+use baton_agent::service::ServiceEvent;
 use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{
     GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId,
@@ -21,6 +25,8 @@ use baton_base::id::{
 use baton_base::level::Level;
 use baton_base::slot::InstanceName;
 use baton_base::time::UnixTime;
+use baton_document::definition::{BuildLocation, GroupDomains, ServiceLayout};
+use baton_document::policy::PolicyChange;
 use baton_guard::gates::GateResult;
 use baton_mesh::membership::{ConnectionCommand, ConnectionEvent, NodeAddress};
 use baton_mesh::signed_header::SignedHeader;
@@ -28,31 +34,25 @@ use baton_mesh::swarm::{TransferCommand, TransferEvent};
 use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
-use baton_rollout::agent::config_warning::BalancerConfigWarning;
-use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::gates::GateMeasurement;
-use baton_rollout::agent::jobs::{JobAction, LeftoverProcesses};
-use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
-use baton_rollout::agent::removed_groups::ServiceRemains;
-use baton_rollout::agent::report::WriteFault;
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::worker_limits::WorkerLimits;
-use baton_rollout::cluster::balancers::CertificateReport;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
-use baton_rollout::cluster::job::RunId;
-use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::cluster::policy::PolicyChange;
-use baton_rollout::cluster::rollback::RollbackLimits;
-use baton_rollout::cluster::settings::consistency::ConsistencyReport;
-use baton_rollout::cluster::settings::definition::{BuildLocation, GroupDomains, ServiceLayout};
-use baton_rollout::cluster::settings::revision::SealedChange;
-use baton_rollout::cluster::settings::snippets::SnippetsCommand;
-use baton_rollout::cluster::signed_command::ExternallySignedCommand;
-use baton_rollout::cluster::suspension::ClosureReport;
-use baton_rollout::cluster::task::TaskOutcome;
-use baton_rollout::fix::Explanation;
+use baton_problem::fix::Explanation;
+use baton_rollout::gate::agent::GateMeasurement;
+use baton_rollout::health::report::WriteFault;
+use baton_rollout::job::agent::{JobAction, LeftoverProcesses};
+use baton_rollout::job::state::RunId;
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::log::signed_command::ExternallySignedCommand;
+use baton_rollout::maintenance::state::{MaintenanceKind, WorkState};
+use baton_rollout::rollout::state::{RollbackLimits, RolloutDirection};
+use baton_rollout::settings::command::SealedChange;
+use baton_rollout::settings::consistency::ConsistencyReport;
+use baton_rollout::settings::snippets::SnippetsCommand;
+use baton_rollout::task::agent::TaskAction;
+use baton_rollout::task::state::TaskOutcome;
+use baton_rollout::worker::state::WorkerLimits;
+use baton_traffic::balancer::config_warning::BalancerConfigWarning;
 use baton_traffic::balancer::reading::BalancerStatus;
+use baton_traffic::balancer::state::CertificateReport;
+use baton_traffic::site::closure::ClosureReport;
 use baton_traffic::visit::BalancerSite;
 use baton_traffic::visit::real_site::{SiteVisitRequest, SiteVisitResult};
 
@@ -218,7 +218,7 @@ pub enum NodeDiagnostic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Submits one of the commands that apply a group's document.
-    EditGroup(Box<baton_rollout::cluster::command::ClusterCommand>),
+    EditGroup(Box<baton_rollout::log::command::ClusterCommand>),
     /// Defines a group, or adds to its definition.
     DefineGroup {
         group: GroupName,
@@ -268,9 +268,9 @@ pub enum Operation {
     /// Register a release of the store in the log. The release spreads in any case.
     Register { header: SignedHeader },
     /// Let a group fetch a release ahead of its rollout.
-    Prefetch(baton_rollout::cluster::prefetch::ReleaseCommand),
+    Prefetch(baton_rollout::release::prefetch::ReleaseCommand),
     /// Delete a release that is out of service.
-    RemoveRelease(baton_rollout::cluster::prefetch::ReleaseCommand),
+    RemoveRelease(baton_rollout::release::prefetch::ReleaseCommand),
     /// Start a rollout.
     Deploy {
         group: GroupName,

@@ -10,13 +10,12 @@ use baton_base::id::{GroupName, ReleaseId, RequestId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_mesh::trust::credential::Credential;
-use baton_rollout::cluster::authorization::RequiredRole;
-use baton_rollout::cluster::command::{
-    ClusterCommand, NewRollout, RolloutDirection, RolloutOperation,
-};
-use baton_rollout::cluster::signed_command::{
+use baton_rollout::log::authorization::RequiredRole;
+use baton_rollout::log::command::{ClusterCommand, NewRollout, RolloutOperation};
+use baton_rollout::log::signed_command::{
     CommandEnvelope, ExternallySignedCommand, OperatorSignature,
 };
+use baton_rollout::rollout::state::RolloutDirection;
 
 /// Lowest request number of a draft. The numbers of local requests stay below it.
 const DRAFT_NUMBER_MIN: u64 = 1 << 63;

@@ -8,7 +8,7 @@ use baton_base::disk::DiskKey;
 use baton_base::id::{Incarnation, LogIndex, NodeId, PermitId, ReleaseId};
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::key::SecretKey;
-use baton_rollout::agent::journal::{Journal, JournalStep};
+use baton_rollout::permit::journal::{Journal, JournalStep};
 
 fn address_book() -> BTreeMap<NodeId, Vec<NodeAddress>> {
     let node = NodeId(SecretKey::from_seed([1; 32]).public());

@@ -14,9 +14,8 @@ use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::{Voter, VoterRole};
 use baton_mesh::gossip::{self, LogHead};
 use baton_mesh::membership;
-use baton_rollout::agent;
-use baton_rollout::agent::report::HealthReport;
-use baton_rollout::coordinator::{self, Coordinator};
+use baton_rollout::health::report::HealthReport;
+use baton_rollout::leader::{self, Coordinator};
 use baton_traffic::balancer::reading::TrafficUpdate;
 use baton_traffic::visit::VisitMessage;
 
@@ -85,7 +84,7 @@ impl Node {
             self.leader_heard_at = now;
             self.leader_term = self.leader_term.max(round.term);
             self.send_upgrade_time(from);
-            self.agent.handle(now, agent::Input::ReportRequested(round));
+            self.agent.handle(now, baton_agent::Input::ReportRequested(round));
         }
     }
 
@@ -116,17 +115,17 @@ impl Node {
         if coordinator.poll_timeout().is_some_and(|at| at <= now) {
             if let Some(voter) = &self.voter {
                 let progress = voter.progress();
-                let input = coordinator::Input::Voters(progress);
+                let input = leader::Input::Voters(progress);
                 coordinator.handle(now, self.replica.cluster(), input);
             }
-            coordinator.handle(now, self.replica.cluster(), coordinator::Input::Timeout);
+            coordinator.handle(now, self.replica.cluster(), leader::Input::Timeout);
         }
     }
 
     pub(super) fn handle_wall_clock(&mut self, now: Instant, time: UnixTime) {
         self.wall_clock = time;
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.handle(now, self.replica.cluster(), coordinator::Input::WallClock(time));
+            coordinator.handle(now, self.replica.cluster(), leader::Input::WallClock(time));
         }
     }
 
@@ -135,12 +134,12 @@ impl Node {
         for node in connected_members {
             self.send(node, &Message::Ask(round));
         }
-        self.agent.handle(now, agent::Input::ReportRequested(round));
+        self.agent.handle(now, baton_agent::Input::ReportRequested(round));
     }
 
     pub(super) fn handle_report(&mut self, now: Instant, from: NodeId, report: HealthReport) {
         if let Some(coordinator) = &mut self.coordinator {
-            let input = coordinator::Input::Report(from, report);
+            let input = leader::Input::Report(from, report);
             coordinator.handle(now, self.replica.cluster(), input);
         }
     }
@@ -155,7 +154,7 @@ impl Node {
         is_shared: bool,
     ) {
         if node == self.config.node {
-            self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
+            self.agent.handle(now, baton_agent::Input::SharedFailure(group, is_shared));
         } else if self.sessions.is_member(node) {
             self.send(node, &Message::SharedFailure(group, is_shared));
         }
@@ -171,7 +170,7 @@ impl Node {
         update: VisitMessage,
     ) {
         if node == self.config.node {
-            self.agent.handle(now, agent::Input::VisitMessage(group, update));
+            self.agent.handle(now, baton_agent::Input::VisitMessage(group, update));
         } else if self.sessions.is_member(node) {
             self.send(node, &Message::Visit(group, update));
         }
@@ -187,7 +186,7 @@ impl Node {
         (group, update): (GroupName, TrafficUpdate),
     ) {
         if holder == self.config.node {
-            self.agent.handle(now, agent::Input::TrafficUpdate(permit, group, update));
+            self.agent.handle(now, baton_agent::Input::TrafficUpdate(permit, group, update));
         } else if self.sessions.is_member(holder) {
             self.send(holder, &Message::Balancers(permit, group, update));
         }

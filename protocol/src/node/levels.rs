@@ -16,9 +16,8 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::{CommittedEntry, Voter};
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::level::LevelRaise;
-use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
+use baton_rollout::log::command::{ClusterCommand, LevelRaise};
+use baton_rollout::log::signed_command::{LogCommand, SignedCommand};
 
 /// Seconds from the upgrade of the last member until the level rises automatically: a week, in
 /// which admins can still downgrade.

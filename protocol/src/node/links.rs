@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use crate::node::Node;
 use crate::wire::Message;
 use baton_base::codec;
@@ -13,7 +11,8 @@ use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_mesh::trust::key::{self, SecretKey, Signature, SignaturePurpose};
-use baton_rollout::{agent, coordinator};
+use baton_rollout::leader;
+use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkMessage {
@@ -90,7 +89,7 @@ impl Node {
                 let is_member = cluster.members().contains_key(&statement.member);
                 if is_member && statement.is_authentic(self.config.mesh) {
                     let LinkStatement { member, round, unreached_members, .. } = statement;
-                    let input = coordinator::Input::RelayedLinks(member, round, unreached_members);
+                    let input = leader::Input::RelayedLinks(member, round, unreached_members);
                     coordinator.handle(now, cluster, input);
                 }
             }
@@ -104,7 +103,7 @@ impl Node {
     /// Fetches a registered release that no group of this node needs, and keeps it for a while.
     pub(super) fn fetch_release(&mut self, now: Instant, release: ReleaseId) {
         if let Some(registered) = self.replica.cluster().releases().get(&release) {
-            self.agent.handle(now, agent::Input::Requested(registered.signed.clone()));
+            self.agent.handle(now, baton_agent::Input::Requested(registered.signed.clone()));
         }
     }
 }

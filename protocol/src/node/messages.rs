@@ -7,17 +7,15 @@ use crate::node::event::Output;
 use crate::node::sessions::SessionTrust;
 use crate::replica;
 use crate::wire::Message;
+use baton_agent::Input;
 use baton_base::codec;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
-use baton_mesh::consensus;
-use baton_mesh::gossip;
-use baton_mesh::membership;
 use baton_mesh::swarm::{self, ObjectId, SwarmMessage};
-use baton_rollout::agent;
+use baton_mesh::{consensus, gossip, membership};
 
 impl Node {
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {
@@ -104,17 +102,17 @@ impl Node {
             Message::Report(report) => self.handle_report(now, from, report),
             Message::Balancers(permit, group, update) => {
                 if self.leader == Some(from) {
-                    self.agent.handle(now, agent::Input::TrafficUpdate(permit, group, update));
+                    self.agent.handle(now, Input::TrafficUpdate(permit, group, update));
                 }
             }
             Message::SharedFailure(group, is_shared) => {
                 if self.leader == Some(from) {
-                    self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
+                    self.agent.handle(now, Input::SharedFailure(group, is_shared));
                 }
             }
             Message::Visit(group, visit_update) => {
                 if self.leader == Some(from) {
-                    self.agent.handle(now, agent::Input::VisitMessage(group, visit_update));
+                    self.agent.handle(now, Input::VisitMessage(group, visit_update));
                 }
             }
             Message::Query(number, query) => {

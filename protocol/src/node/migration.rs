@@ -20,9 +20,10 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_mesh::consensus::StoredLog;
 use baton_mesh::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::{AppliedEntry, ClusterState};
 use baton_rollout::format_v1;
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::state::ClusterState;
 
 /// A server's disk in today's format.
 pub struct Migration {

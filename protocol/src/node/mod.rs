@@ -67,35 +67,25 @@ mod wiring;
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::replica::{self, Replica};
-use baton_base::assertion;
-use baton_base::codec;
+use addresses::AddressState;
+use admission::JoinAttempt;
+use baton_agent::Agent;
+use baton_agent::releases::StoreEvent;
 use baton_base::disk::Write;
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, Term, VoterId};
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
 use baton_base::time::{Instant, UnixTime, earliest};
+use baton_base::{assertion, codec};
 use baton_mesh::consensus::{self, Voter, VoterRole};
 use baton_mesh::gossip::{self, Gossip};
 use baton_mesh::membership::{self, Membership};
 use baton_mesh::swarm::{self, Swarm};
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::takeover::SignedTakeover;
-use baton_rollout::agent::releases::StoreEvent;
-use baton_rollout::agent::{self, Agent};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::event::CommandRejection;
-use baton_rollout::coordinator::Coordinator;
-
-pub use event::{Input, NodeDiagnostic, Operation, OperationError, OperationResponse, Output};
-pub use levels::{LEVEL_RISE_DELAY, LevelOutlook};
-pub use links::{LinkMessage, LinkStatement};
-pub use migration::Migration;
-pub use relay::SignedBatch;
-pub use start::NodeConfig;
-pub use stored::StartError;
-
-use addresses::AddressState;
-use admission::JoinAttempt;
+use baton_rollout::leader::Coordinator;
+use baton_rollout::log::event::CommandRejection;
+use baton_rollout::state::ClusterState;
 use levels::PeerLevels;
 use registration::Registration;
 use relay::Relay;
@@ -105,6 +95,14 @@ use sessions::Sessions;
 use storage::{BatchOwner, PendingWrites};
 use updates::PendingUpdates;
 use voters::VoterSearch;
+
+pub use event::{Input, NodeDiagnostic, Operation, OperationError, OperationResponse, Output};
+pub use levels::{LEVEL_RISE_DELAY, LevelOutlook};
+pub use links::{LinkMessage, LinkStatement};
+pub use migration::Migration;
+pub use relay::SignedBatch;
+pub use start::NodeConfig;
+pub use stored::StartError;
 
 /// Maximum number of rounds in which outputs are passed between machines for one input. The rest
 /// waits for the next input. Normal operation stays far below this limit, which keeps an endless
@@ -237,46 +235,48 @@ impl Node {
             Input::Persisted(token) => self.handle_persisted(now, token),
             Input::WriteFailed(fault) => self.set_write_fault(Some(fault)),
             Input::Store(StoreEvent::Portion(event)) => self.handle_portion_event(now, event),
-            Input::Store(event) => self.agent.handle(now, agent::Input::Store(event)),
+            Input::Store(event) => self.agent.handle(now, baton_agent::Input::Store(event)),
             Input::Service(instance, event) => {
-                self.agent.handle(now, agent::Input::Service(instance, event));
+                self.agent.handle(now, baton_agent::Input::Service(instance, event));
             }
             Input::TaskEnded(permit, outcome) => {
-                self.agent.handle(now, agent::Input::TaskEnded(permit, outcome));
+                self.agent.handle(now, baton_agent::Input::TaskEnded(permit, outcome));
             }
             Input::Leftovers(leftovers) => {
-                self.agent.handle(now, agent::Input::Leftovers(leftovers))
+                self.agent.handle(now, baton_agent::Input::Leftovers(leftovers))
             }
             Input::JobEnded(run, outcome) => {
-                self.agent.handle(now, agent::Input::JobEnded(run, outcome));
+                self.agent.handle(now, baton_agent::Input::JobEnded(run, outcome));
             }
             Input::Cleared(group, remains) => {
-                self.agent.handle(now, agent::Input::Cleared(group, remains));
+                self.agent.handle(now, baton_agent::Input::Cleared(group, remains));
             }
             Input::Balancer(group, status) => {
-                self.agent.handle(now, agent::Input::BalancerStatus(group, status));
+                self.agent.handle(now, baton_agent::Input::BalancerStatus(group, status));
             }
             Input::BalancerWarnings(group, warnings) => {
-                self.agent.handle(now, agent::Input::ConfigWarnings(group, warnings));
+                self.agent.handle(now, baton_agent::Input::ConfigWarnings(group, warnings));
             }
             Input::WorkersLimited(group, limits) => {
-                self.agent.handle(now, agent::Input::WorkersLimited(group, limits))
+                self.agent.handle(now, baton_agent::Input::WorkersLimited(group, limits))
             }
             Input::Closure(group, closure) => {
-                self.agent.handle(now, agent::Input::Closure(group, closure))
+                self.agent.handle(now, baton_agent::Input::Closure(group, closure))
             }
-            Input::OldSites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
-            Input::Site(group, site) => self.agent.handle(now, agent::Input::Site(group, site)),
+            Input::OldSites(groups) => self.agent.handle(now, baton_agent::Input::OldSites(groups)),
+            Input::Site(group, site) => {
+                self.agent.handle(now, baton_agent::Input::Site(group, site))
+            }
             Input::SiteVisited(group, visit) => {
-                self.agent.handle(now, agent::Input::SiteVisited(group, visit))
+                self.agent.handle(now, baton_agent::Input::SiteVisited(group, visit))
             }
             Input::Measured(measurement, result) => {
-                self.agent.handle(now, agent::Input::Measured(measurement, result));
+                self.agent.handle(now, baton_agent::Input::Measured(measurement, result));
             }
             Input::Fetch(release) => self.fetch_release(now, release),
             Input::Addresses(addresses) => self.set_addresses(now, addresses),
             Input::TwinSearchDone { is_found } => self.handle_twin_search_result(is_found),
-            Input::Scrub => self.agent.handle(now, agent::Input::Scrub),
+            Input::Scrub => self.agent.handle(now, baton_agent::Input::Scrub),
             Input::Operate(request, operation) => self.handle_operation(now, request, operation),
         }
     }
@@ -297,7 +297,7 @@ impl Node {
             self.replica.handle(now, replica::Input::Timeout);
         }
         if is_due(self.agent.poll_timeout()) {
-            self.agent.handle(now, agent::Input::Timeout);
+            self.agent.handle(now, baton_agent::Input::Timeout);
         }
         if let Some(voter) = self.voter.as_mut().filter(|voter| is_due(voter.poll_timeout())) {
             voter.handle(now, consensus::Input::Timeout);

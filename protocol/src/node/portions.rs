@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::node::{Node, Output};
 use crate::wire::Message;
+use baton_agent::releases::StoreCommand;
 use baton_base::id::{NodeId, ReleaseId, ServiceName};
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_mesh::swarm::{self, Bitmap, ObjectId, ReleasePart, WantedObject};
 use baton_release::portion::{Portion, PortionCommand, PortionEvent, QUOTA_BYTES, SignedPortion};
-use baton_rollout::agent::releases::StoreCommand;
 
 /// Maximum number of portions that a seed has offered but not sent yet. This paces the offers by
 /// the network, and not by the disk.

@@ -8,6 +8,7 @@ use crate::node::Node;
 use crate::node::external_commands::ExternalOperator;
 use crate::node::requests::INTERNAL_REQUEST;
 use crate::wire::Message;
+use baton_agent::Input;
 use baton_base::codec;
 use baton_base::id::{LogIndex, NodeId};
 use baton_base::level::Level;
@@ -15,10 +16,9 @@ use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_mesh::consensus;
-use baton_rollout::agent;
-use baton_rollout::cluster::authorization::RequiredRole;
-use baton_rollout::cluster::command::{CloseProof, ClusterCommand};
-use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
+use baton_rollout::log::authorization::RequiredRole;
+use baton_rollout::log::command::{CloseProof, ClusterCommand};
+use baton_rollout::log::signed_command::{LogCommand, SignedCommand};
 
 impl Node {
     /// Proposes a command on this node's own behalf. See [`Self::submit`].
@@ -125,7 +125,7 @@ impl Node {
         }
         // A server that still reports cannot be declared off while it holds the lease to run a
         // group's `once` workers.
-        if let ClusterCommand::Balancers(baton_rollout::cluster::balancers::BalancerCommand::Off {
+        if let ClusterCommand::Balancers(baton_traffic::balancer::state::BalancerCommand::Off {
             node,
             ..
         }) = command
@@ -179,7 +179,7 @@ impl Node {
     /// node's agent.
     pub(super) fn handle_not_proposed(&mut self, now: Instant, request: u64, reason: String) {
         if request == INTERNAL_REQUEST {
-            self.agent.handle(now, agent::Input::ProposalRejected);
+            self.agent.handle(now, Input::ProposalRejected);
         } else {
             self.requests.set_blocker(request, reason);
         }

@@ -5,18 +5,19 @@ use core::time::Duration;
 
 use crate::node::Node;
 use crate::node::event::{NodeDiagnostic, Output};
+use baton_agent::Input;
+use baton_agent::service::ServiceEvent;
 use baton_base::id::GroupName;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_mesh::swarm::{ObjectId, ReleasePart};
-use baton_rollout::agent;
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::event::CommandRejection;
-use baton_rollout::cluster::group::{Group, Ports};
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::group::state::Group;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::event::CommandRejection;
+use baton_rollout::maintenance::state::WorkState;
+use baton_traffic::balancer::ports::Ports;
 
 /// Interval at which the node repeats facts about itself that the log does not have yet.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -139,7 +140,7 @@ impl Node {
                  on all servers: baton group remove {name}"
             );
             let event = ServiceEvent::SwitchedOff { reason };
-            self.agent.handle(now, agent::Input::Service(Slot::First.with_name(&name), event));
+            self.agent.handle(now, Input::Service(Slot::First.with_name(&name), event));
         }
     }
 
@@ -202,7 +203,7 @@ impl Node {
             let permille = progress.bytes_have.saturating_mul(1000);
             let permille = permille.checked_div(progress.bytes_total).unwrap_or(1000);
             let permille = u16::try_from(permille).unwrap_or(1000);
-            self.agent.handle(now, agent::Input::Progress(release, permille));
+            self.agent.handle(now, Input::Progress(release, permille));
         }
     }
 }

@@ -17,8 +17,8 @@ use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::time::Instant;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::signed_command::SignedCommand;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::SignedCommand;
 
 /// Maximum number of removals that wait for the log. Any further server is removed through the log
 /// alone.
@@ -214,7 +214,7 @@ impl Node {
         !is_voter || voters.values().filter(remains).count() > voters.len() / 2
     }
 
-    /// Returns a server that is not lost but was cut off by a command of a `lost_servers` server,
+    /// Returns a server that is not lost but was cut off by a command of one of `lost_servers`,
     /// and the author of that command.
     pub(super) fn find_cut_off_by_lost_server(
         &self,

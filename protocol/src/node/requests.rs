@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::node::external_commands::ExternalOperator;
 use baton_base::id::{LogIndex, NodeId, RequestId};
 use baton_base::time::Instant;
-use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::log::command::ClusterCommand;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(1000);
 

@@ -9,7 +9,7 @@ use baton_base::limits::NODES_MAX;
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::chain;
 use baton_mesh::trust::token::KnownVoters;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 /// Maximum number of connections. All members connect to the leader. Further connections are
 /// closed.

@@ -10,24 +10,23 @@ use std::sync::Arc;
 
 use crate::node::Node;
 use crate::node::event::Output;
+use baton_agent::server_list::host_of;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::NodeId;
-use baton_base::id::{GroupName, ReleaseId, RevisionId};
+use baton_base::id::{GroupName, NodeId, ReleaseId, RevisionId};
+use baton_base::secret::Secret;
 use baton_base::time::Instant;
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::key::SecretKey;
-use baton_rollout::agent::server_list::host_of;
-use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::event::CommandRejection;
-use baton_rollout::cluster::port_access::PortAccess;
-use baton_rollout::cluster::settings::edit::SettingsEdit;
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
-use baton_rollout::cluster::settings::{
-    BuildComparison, BuildVariables, DesiredSettings, SettingsCommand,
-};
+use baton_rollout::balancer::port_access::PortAccess;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::event::CommandRejection;
+use baton_rollout::release::closed_paths::InheritedClosedPaths;
+use baton_rollout::settings::activation::DesiredSettings;
+use baton_rollout::settings::builds::{BuildComparison, BuildVariables};
+use baton_rollout::settings::command::SettingsCommand;
+use baton_rollout::settings::edit::SettingsEdit;
 use baton_traffic::site::domain::Domain;
+use baton_traffic::site::snippets::ConfigSnippets;
 
 /// Delay between two servers in the order in which they share a key. Usually the first server does
 /// it, and the others have nothing left to do.

@@ -21,6 +21,7 @@ use crate::node::voters::VoterSearch;
 use crate::node::{BatchOwner, Node};
 use crate::replica::Replica;
 use crate::state::ReplicatedState;
+use baton_agent::Agent;
 use baton_base::codec;
 use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::{
@@ -43,11 +44,10 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_mesh::trust::token::KnownVoters;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::agent;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
-use baton_rollout::cluster::group::Ports;
-use baton_rollout::cluster::signed_command::{CommandAuthor, LogCommand};
+use baton_rollout::log::command::{ClusterCommand, JoinCandidate};
+use baton_rollout::log::signed_command::{CommandAuthor, LogCommand};
+use baton_rollout::state::ClusterState;
+use baton_traffic::balancer::ports::Ports;
 
 /// Id of the first voter. No `AllotVoter` entry can have this index, as `Found` is entry 2 at the
 /// earliest.
@@ -158,8 +158,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Creates the first node of a mesh whose log begins with an `inherited_state` state. Its disk
-    /// has only journals and addresses.
+    /// Creates the first node of a mesh whose log begins with `inherited_state`. Its disk has only
+    /// journals and addresses.
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
@@ -300,7 +300,7 @@ impl Node {
             swarm,
             replica: Replica::new(stored.state, config.log_tail),
             relay: Relay::default(),
-            agent: agent::Agent::new(
+            agent: Agent::new(
                 config.mesh,
                 incarnation,
                 stored.journals,

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 
 use crate::node::Node;
 use crate::node::event::{NodeDiagnostic, Output};
+use baton_agent::Input;
 use baton_base::disk::{Write, WriteBatch, WriteToken};
 use baton_base::id::VoterId;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_mesh::consensus;
-use baton_rollout::agent;
-use baton_rollout::agent::report::WriteFault;
+use baton_rollout::health::report::WriteFault;
 
 /// Time without any confirmed write after which a disk counts as hung. A command waits three times
 /// as long for the log, and so outlasts the change of the leader.
@@ -64,9 +64,7 @@ impl Node {
             self.registration.next_announce_at = now;
         }
         match self.writes.owners.remove(&token) {
-            Some(BatchOwner::Agent(token)) => {
-                self.agent.handle(now, agent::Input::Persisted(token))
-            }
+            Some(BatchOwner::Agent(token)) => self.agent.handle(now, Input::Persisted(token)),
             Some(BatchOwner::Voter(id, token)) => {
                 if let Some(voter) = self.voter.as_mut().filter(|voter| voter.id() == id) {
                     voter.handle(now, consensus::Input::Persisted(token));

@@ -11,8 +11,8 @@ use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, PermitId};
 use baton_base::level::Level;
 use baton_mesh::consensus::RestoreError;
 use baton_mesh::trust::takeover::SignedTakeover;
-use baton_rollout::agent::journal::Journal;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::permit::journal::Journal;
+use baton_rollout::state::ClusterState;
 
 /// Reason why the disk cannot be used. Nothing was changed on it.
 #[derive(Debug, thiserror::Error)]

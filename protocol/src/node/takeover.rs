@@ -16,8 +16,8 @@ use baton_base::time::Instant;
 use baton_mesh::consensus::{TakeoverStart, Voter, VoterConfig};
 use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
 use baton_mesh::trust::token::KnownVoters;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::signed_command::LogCommand;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::LogCommand;
 
 /// Returns the voters that all servers with an older state trust after a takeover.
 pub(super) fn voters_after(takeover: &Takeover) -> KnownVoters {

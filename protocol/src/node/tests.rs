@@ -19,8 +19,8 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{
     JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
 };
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::group::Ports;
+use baton_rollout::log::command::ClusterCommand;
+use baton_traffic::balancer::ports::Ports;
 
 mod attacks;
 mod levels;

@@ -6,17 +6,16 @@ use crate::node::event::{NodeDiagnostic, Output};
 use crate::node::operations;
 use crate::node::requests::{INTERNAL_REQUEST, Requester};
 use crate::wire::Message;
+use baton_agent::desired_state::DesiredState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, RolloutId};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
-use baton_mesh::swarm::{self};
-use baton_rollout::agent;
-use baton_rollout::agent::desired_state::DesiredState;
-use baton_rollout::cluster::AppliedEntry;
-use baton_rollout::cluster::event::ClusterEvent;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::coordinator;
+use baton_mesh::swarm;
+use baton_rollout::group::state::Group;
+use baton_rollout::leader;
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::event::ClusterEvent;
 
 /// Which machines must be notified. Most entries in a large mesh are about permits (permissions to
 /// disrupt a server) of other nodes, and concern few machines.
@@ -87,7 +86,7 @@ impl Node {
         if let (Some(coordinator), Some((author, _))) = (&mut self.coordinator, applied.origin)
             && author == self.config.node
         {
-            coordinator.handle(now, self.replica.cluster(), coordinator::Input::Decided);
+            coordinator.handle(now, self.replica.cluster(), leader::Input::Decided);
         }
     }
 
@@ -149,10 +148,10 @@ impl Node {
                 assignment.side_by_side = ports.side_by_side;
                 assignment.slots_changing_port = self.moving_slots(name);
             }
-            self.agent.handle(now, agent::Input::DesiredState(Box::new(desired)));
+            self.agent.handle(now, baton_agent::Input::DesiredState(Box::new(desired)));
         }
         if let Some(coordinator) = &mut self.coordinator {
-            let input = coordinator::Input::Changed { members_changed: roster };
+            let input = leader::Input::Changed { members_changed: roster };
             coordinator.handle(now, self.replica.cluster(), input);
         }
     }

@@ -14,12 +14,11 @@ use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::consensus::{self, Voter, VoterRole};
-use baton_mesh::gossip;
-use baton_mesh::membership;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{self, ObjectId, ReleasePart, TransferCommand, TransferEvent};
-use baton_rollout::agent;
-use baton_rollout::coordinator::{self, Coordinator};
+use baton_mesh::{gossip, membership};
+use baton_rollout::health::report::HealthReport;
+use baton_rollout::leader::{self, Coordinator};
 
 impl Node {
     /// Passes every waiting output to its receiver. Returns whether there was any.
@@ -102,7 +101,7 @@ impl Node {
                 .is_ok();
         self.gossip.handle(now, gossip::Input::Verdict { release, keep });
         if keep {
-            self.agent.handle(now, agent::Input::Announced(header));
+            self.agent.handle(now, baton_agent::Input::Announced(header));
         }
     }
 
@@ -122,7 +121,7 @@ impl Node {
                     self.outputs.push_back(Output::Transfer(command));
                 }
                 swarm::Output::Complete { object } => {
-                    self.agent.handle(now, agent::Input::Fetched(object));
+                    self.agent.handle(now, baton_agent::Input::Fetched(object));
                 }
                 swarm::Output::Misbehaved { node, reason } => {
                     let reason = reason.to_string();
@@ -226,24 +225,24 @@ impl Node {
         while let Some(output) = self.agent.poll_output() {
             had_output = true;
             match output {
-                agent::Output::Persist(batch) => {
+                baton_agent::Output::Persist(batch) => {
                     self.persist(BatchOwner::Agent(batch.token), batch.writes);
                 }
-                agent::Output::Service(instance, action) => {
+                baton_agent::Output::Service(instance, action) => {
                     self.outputs.push_back(Output::Service(instance, action));
                 }
-                agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
-                agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
-                agent::Output::LimitWorkers(group, limits) => {
+                baton_agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
+                baton_agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
+                baton_agent::Output::LimitWorkers(group, limits) => {
                     self.outputs.push_back(Output::LimitWorkers(group, limits))
                 }
-                agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
-                agent::Output::VisitSite(group, request) => {
+                baton_agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
+                baton_agent::Output::VisitSite(group, request) => {
                     self.outputs.push_back(Output::VisitSite(group, request))
                 }
-                agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
-                agent::Output::Store(command) => self.forward_store_command(now, command),
-                agent::Output::Want(wanted_object) => {
+                baton_agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
+                baton_agent::Output::Store(command) => self.forward_store_command(now, command),
+                baton_agent::Output::Want(wanted_object) => {
                     // An earlier request for the object may be based on another state, so it is
                     // dropped first.
                     let object = wanted_object.object;
@@ -253,14 +252,15 @@ impl Node {
                         self.swarm.handle(now, swarm::Input::PatchBase { object, base });
                     }
                 }
-                agent::Output::Unwant(release) => self.cancel_fetch(now, release),
-                agent::Output::Publish(header) => {
+                baton_agent::Output::Unwant(release) => self.cancel_fetch(now, release),
+                baton_agent::Output::Publish(header) => {
                     self.gossip.handle(now, gossip::Input::Publish(header));
                 }
                 // Dropped until the log has this node's new ports.
-                agent::Output::Propose(command) if self.awaits_port_announcement(&command) => {}
-                agent::Output::Propose(command) => self.propose(now, command),
-                agent::Output::Report(report) => self.send_report(now, report),
+                baton_agent::Output::Propose(command)
+                    if self.awaits_port_announcement(&command) => {}
+                baton_agent::Output::Propose(command) => self.propose(now, command),
+                baton_agent::Output::Report(report) => self.send_report(now, report),
             }
         }
         had_output
@@ -273,7 +273,7 @@ impl Node {
         }
     }
 
-    fn send_report(&mut self, now: Instant, mut report: agent::report::HealthReport) {
+    fn send_report(&mut self, now: Instant, mut report: HealthReport) {
         report.unreached_members = self.membership.unreached_members();
         if self.cluster().level() >= Level::EIGHTH {
             (report.write_fault, report.lost_voter) =
@@ -294,30 +294,30 @@ impl Node {
         while let Some(output) = self.coordinator.as_mut().and_then(Coordinator::poll_output) {
             had_output = true;
             match output {
-                coordinator::Output::RequestReports(round) => self.request_reports(now, round),
-                coordinator::Output::RequestLinks { relay, member, round } => {
+                leader::Output::RequestReports(round) => self.request_reports(now, round),
+                leader::Output::RequestLinks { relay, member, round } => {
                     self.send_link_message(now, relay, LinkMessage::Query(member, round));
                 }
-                coordinator::Output::Found(node) => {
+                leader::Output::Found(node) => {
                     self.membership.handle(now, membership::Input::SeenByOthers(node));
                 }
-                coordinator::Output::Carry(node, release) => {
+                leader::Output::Carry(node, release) => {
                     self.send_link_message(now, node, LinkMessage::Carry(release));
                 }
-                coordinator::Output::Propose(command) => {
+                leader::Output::Propose(command) => {
                     let signed = self.sign(INTERNAL_REQUEST, LogIndex::default(), command);
                     self.append(now, signed, None);
                 }
-                coordinator::Output::SendTraffic(holder, permit, group, update) => {
+                leader::Output::SendTraffic(holder, permit, group, update) => {
                     self.send_traffic_update(now, holder, permit, (group, update));
                 }
-                coordinator::Output::SharedFailure(node, group, is_shared) => {
+                leader::Output::SharedFailure(node, group, is_shared) => {
                     self.send_shared_failure(now, node, group, is_shared);
                 }
-                coordinator::Output::Visit(node, group, visit_update) => {
+                leader::Output::Visit(node, group, visit_update) => {
                     self.send_visit_update(now, node, group, visit_update);
                 }
-                coordinator::Output::Voters(step) => self.change_voters(now, step),
+                leader::Output::Voters(step) => self.change_voters(now, step),
             }
         }
         had_output

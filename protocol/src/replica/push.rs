@@ -10,8 +10,8 @@ use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::FULL_MESH_MAX;
-use baton_rollout::cluster::AppliedEntry;
-use baton_rollout::cluster::event::ClusterEvent;
+use baton_rollout::log::apply::AppliedEntry;
+use baton_rollout::log::event::ClusterEvent;
 
 /// Batching delay in a large mesh for entries that concern only single nodes, such as their permits
 /// (permissions to disrupt a server). Each batch costs every node a request to a neighbor and the

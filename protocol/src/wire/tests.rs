@@ -1,5 +1,5 @@
 //! Golden encodings of all messages between nodes, except for voter messages, which are tested in
-//! `consensus`, and commands, which are tested in `cluster`.
+//! `consensus`, and commands, which are tested in `baton_rollout`.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,12 @@ use baton_mesh::gossip::LogHead;
 use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
 use baton_mesh::swarm::{Bitmap, ObjectId, ReleasePart};
 use baton_mesh::trust;
-use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::key::{SecretKey, Signature};
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::Portion;
-use baton_rollout::agent::gates::GateReading;
-use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
-use baton_rollout::cluster::gate::GatedStage;
-use baton_rollout::cluster::signed_command::SignedCommand;
+use baton_rollout::gate::state::{GateReading, GatedStage};
+use baton_rollout::health::report::{ServiceCondition, ServiceReport};
+use baton_rollout::log::signed_command::SignedCommand;
 use baton_traffic::balancer::reading::{
     AgentCheckState, BackendServer, BalancerReading, BalancerStatus, InstanceTraffic,
 };
@@ -251,7 +249,7 @@ fn wire_encoding_matches_the_golden_file() {
     crate::golden::assert_matches("wire.txt", include_str!("../../golden/wire.txt"), &encoded);
 }
 
-/// The tests of `consensus` and `cluster` write these frames without knowing [`Message`].
+/// The tests of `consensus` and `baton_rollout` write these frames without knowing [`Message`].
 #[test]
 fn frames_of_voters_and_visits_are_messages() {
     let decoded = |line: &str| {

@@ -104,13 +104,38 @@ fn only_the_parser_imports_commands() {
     }
 }
 
+/// Returns which files of a crate's product import which others.
+fn file_graph(directory: &str) -> Graph {
+    let mut files = modules(directory);
+    files.retain(|(path, _)| !path.iter().any(|it| it == "tests"));
+    let names = BTreeSet::from_iter(files.iter().map(|(path, _)| path.join("::")));
+    let imports = |(path, code): &(Vec<String>, String)| {
+        let product = code.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let statements = product.split("\nuse ").skip(1).map(|it| it.split(';').next().unwrap());
+        let imported_file = |statement: &str| {
+            let mut target = path.clone();
+            for segment in statement.split("::") {
+                match segment {
+                    "crate" => target.clear(),
+                    "super" => _ = target.pop(),
+                    _ => target.push(segment.to_owned()),
+                }
+            }
+            (1..=target.len()).rev().map(|it| target[..it].join("::")).find(|it| names.contains(it))
+        };
+        let name = path.join("::");
+        let imports = statements.filter_map(imported_file).filter(|it| *it != name).collect();
+        (name, imports)
+    };
+    files.iter().map(imports).collect()
+}
+
 #[test]
 fn replicated_state_imports_neither_the_leader_nor_the_agent() {
-    let state = modules("protocol/rollout/src/cluster/");
-    assert!(state.len() > 10);
-    for (path, code) in state.iter().filter(|(path, _)| !path.contains(&"tests".to_owned())) {
-        let imports =
-            names_after(code.split("#[cfg(test)]\nmod tests {").next().unwrap(), "crate::");
-        assert!(!imports.iter().any(|it| it == "agent" || it == "coordinator"), "{path:?}");
+    let graph = file_graph("protocol/rollout/src/");
+    let has_role = |file: &&String| file.split("::").any(|it| it == "leader" || it == "agent");
+    assert!(graph["task::agent"].contains("permit::agent"), "{graph:?}");
+    for (file, imports) in graph.iter().filter(|(file, _)| !has_role(file)) {
+        assert_eq!(imports.iter().find(has_role), None, "{file}");
     }
 }

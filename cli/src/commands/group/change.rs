@@ -12,8 +12,8 @@ use baton_api::fix::Fix;
 use baton_api::shell::{self, suggest};
 use baton_api::view::{GroupView, MeshStatus};
 use baton_base::id::{GroupName, ServiceName};
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::preview::ChangePreview;
+use baton_document::GroupDocument;
+use baton_rollout::group::preview::ChangePreview;
 
 use super::options::DocumentOptions;
 use super::policy_options::PolicyOptions;

@@ -4,8 +4,8 @@ use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::NodeName;
-use baton_rollout::cluster::document::preview::{ChangePreview, RemovedItem};
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_rollout::group::preview::{ChangePreview, RemovedItem};
+use baton_traffic::site::snippets::ConfigSnippets;
 
 use super::change::{ChangeProposal, GroupChange};
 use crate::options::document::outdated_file_error;

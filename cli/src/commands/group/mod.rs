@@ -24,7 +24,7 @@ mod suspend;
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_base::id::GroupName;
-use baton_rollout::cluster::suspension::SuspensionKind;
+use baton_rollout::settings::state::SuspensionKind;
 
 use crate::options::global::GlobalOptions;
 use crate::terminal::output;

@@ -7,13 +7,11 @@ use std::time::Duration;
 use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::activation::{Activation, normalize_directory};
-use baton_rollout::cluster::document::values::{
-    ByteSize, ConfigDuration, ConfigValue, normalize_persist_path,
-};
-use baton_rollout::cluster::prefetch::KEEP_MAX;
-use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_document::GroupDocument;
+use baton_document::activation::{Activation, normalize_directory};
+use baton_document::definition::GroupKind;
+use baton_document::policy::KEEP_MAX;
+use baton_document::values::{ByteSize, ConfigDuration, ConfigValue, normalize_persist_path};
 use baton_traffic::balancer::external::IpNetwork;
 
 use super::builder::NO_BUILDER;

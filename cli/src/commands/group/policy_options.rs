@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use baton_api::exit::CommandError;
 use baton_base::id::GateName;
+use baton_document::policy::absence::{ABSENT_AFTER_MIN, AbsentAfter};
+use baton_document::policy::cap::Cap;
+use baton_document::policy::freeze::FreezeWindow;
+use baton_document::policy::{OnFailure, PolicyTable, RolloutStrategy, ZonePolicy};
+use baton_document::values::ConfigDuration;
 use baton_files::time_zone;
-use baton_rollout::cluster::absence::{ABSENT_AFTER_MIN, AbsentAfter};
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::document::values::ConfigDuration;
-use baton_rollout::cluster::freeze::FreezeWindow;
-use baton_rollout::cluster::policy::{OnFailure, PolicyTable, RolloutStrategy};
-use baton_rollout::cluster::zones::ZonePolicy;
 use baton_spec::time_zone::TimeZone;
 use clap::builder::{BoolishValueParser, PossibleValue};
 

@@ -10,11 +10,11 @@ use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
+use baton_document::GroupDocument;
+use baton_document::definition::GroupKind;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::preview::RemovedItem;
-use baton_rollout::cluster::settings::definition::GroupKind;
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_rollout::group::preview::RemovedItem;
+use baton_traffic::site::snippets::ConfigSnippets;
 
 use super::builder;
 use super::change::{ChangeProposal, ChangeSource, GroupChange};

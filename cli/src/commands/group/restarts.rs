@@ -21,8 +21,8 @@ use baton_operations::workflow::document_change::{
     ADJUST_TIMEOUT, ChangeObservation, ChangeTurn, arrival_blocker,
 };
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
-use baton_rollout::cluster::command::RolloutOperation;
-use baton_rollout::cluster::document::preview::ChangePreview;
+use baton_rollout::group::preview::ChangePreview;
+use baton_rollout::log::command::RolloutOperation;
 
 use super::change::ChangeProposal;
 use super::consent::join_names;

@@ -12,9 +12,9 @@ use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ServiceName};
 use baton_base::time::UnixTime;
-use baton_rollout::cluster::document::values::normalize_persist_path;
-use baton_rollout::cluster::freeze::FreezeWindow;
-use baton_rollout::cluster::policy::{PolicyTable, RolloutStrategy};
+use baton_document::policy::freeze::FreezeWindow;
+use baton_document::policy::{PolicyTable, RolloutStrategy};
+use baton_document::values::normalize_persist_path;
 use baton_spec::time_zone::TimeZone;
 
 use super::change::{ApprovalOptions, ChangeProposal, ChangeSource, GroupChange};

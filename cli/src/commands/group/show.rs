@@ -4,7 +4,7 @@ use baton_api::exit::{CommandResult, Exit};
 use baton_api::settings::SettingsEffects;
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::document::GroupDocument;
+use baton_document::GroupDocument;
 use baton_service::directory::persist;
 
 use crate::options::global::GlobalOptions;

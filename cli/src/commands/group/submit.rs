@@ -13,11 +13,11 @@ use baton_api::shell::suggest;
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
+use baton_document::GroupDocument;
+use baton_document::definition::GroupKind;
+use baton_document::policy::PolicyChange;
 use baton_provision::document::{self, retry_conflicts};
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::document::preview::ChangePreview;
-use baton_rollout::cluster::policy::PolicyChange;
-use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::group::preview::ChangePreview;
 
 use super::change::{ChangeProposal, ChangeSource, GroupChange, check_frontend};
 use super::consent::join_names;

@@ -11,7 +11,7 @@ use baton_api::request::SuspensionRequest;
 use baton_api::shell::suggest;
 use baton_api::view::MaintenanceLag;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::suspension::SuspensionKind;
+use baton_rollout::settings::state::SuspensionKind;
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;

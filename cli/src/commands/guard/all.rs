@@ -12,7 +12,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
 use baton_api::wait::{Unmet, block_until};
-use baton_rollout::legacy_text::guard::GuardOutcome;
+use baton_operations::guard_outcome::GuardOutcome;
 use serde_json::json;
 use tokio::sync::Mutex;
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::view::MeshStatus;
 use baton_base::id::MaintenanceId;
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::maintenance::state::WorkState;
 use tokio::process::Command;
 
 use crate::maintenance::permit::report_with_retry;

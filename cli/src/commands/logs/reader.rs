@@ -13,7 +13,7 @@ use baton_api::remote_request::RemoteOutputRequest;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::log_access::LogAccessPass;
+use baton_rollout::group::log_access::LogAccessPass;
 use baton_service::output::{DEFAULT_LINES, LINES_MAX, label};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use jiff::Timestamp;

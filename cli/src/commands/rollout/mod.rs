@@ -16,7 +16,7 @@ use baton_api::view::{
 use baton_api::wall_clock::unix_time;
 use baton_base::id::{GroupName, PermitId};
 use baton_deploy::wait::wait;
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;

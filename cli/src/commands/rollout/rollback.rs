@@ -10,7 +10,8 @@ use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::shell::suggest;
 use baton_api::view::{PastRolloutView, RolloutState, RolloutView};
 use baton_base::id::GroupName;
-use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::log::command::RolloutOperation;
+use baton_rollout::rollout::state::RolloutDirection;
 
 use super::{latest_rollout, past_rollouts, print_accepted, submit_operation};
 use crate::options::global::GlobalOptions;

@@ -15,7 +15,7 @@ use baton_api::view::NodeView;
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::trust::certificate::ServerRights;
 use baton_provision::admission::token;
-use baton_rollout::coordinator::singleton::Placement;
+use baton_rollout::worker::leader::Placement;
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;

@@ -6,9 +6,9 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::SiteGrant;
 use baton_base::id::GroupName;
+use baton_document::definition::GroupKind;
 use baton_provision::provisioning::external_balancer::ExternalBalancerSite;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
-use baton_rollout::cluster::settings::definition::GroupKind;
 use serde_json::json;
 
 use crate::options::domain::{DomainOptions, ListMerge};

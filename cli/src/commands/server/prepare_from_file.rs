@@ -8,9 +8,9 @@ use baton_api::settings::SettingsView;
 use baton_api::shell::suggest;
 use baton_balancer::domains::SiteGrant;
 use baton_base::id::NodeName;
+use baton_document::GroupDocument;
 use baton_provision::provisioning::undo::RemainingRoles;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole, PlanSummary, ProvisionRequest};
-use baton_rollout::cluster::document::GroupDocument;
 use serde_json::json;
 
 use crate::options::document::outdated_file_error;

@@ -11,7 +11,7 @@ use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::ActionRequest;
 use baton_api::view::{Overview, RolloutAction, RolloutView};
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 use console::{Key, style};
 
 use crate::options::global::GlobalOptions;

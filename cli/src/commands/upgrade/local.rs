@@ -17,7 +17,7 @@ use baton_files::access;
 use baton_operations::workflow::upgrade::{
     InstalledBinary, PermitSource, UpgradeObservation, UpgradePermit, UpgradeStep,
 };
-use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::maintenance::state::WorkState;
 use tempfile::NamedTempFile;
 
 use crate::maintenance::permit::{await_permit, finish, report_with_retry, take_permit};

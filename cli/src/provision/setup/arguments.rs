@@ -59,8 +59,8 @@ impl SetupOptions {
         Ok(setup)
     }
 
-    /// Checks that `mesh` can admit new members, and logs in to the `options` machines. Changes
-    /// nothing.
+    /// Checks that `mesh` can admit new members, and logs in to the machines that `options` names.
+    /// Changes nothing.
     pub async fn connect_to_admit(
         globals: &GlobalOptions,
         mesh: &MeshHandle,

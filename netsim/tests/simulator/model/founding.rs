@@ -8,6 +8,7 @@ use baton_base::id::{
 };
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
+use baton_document::policy::PolicyChange;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
 use baton_mesh::trust;
@@ -15,16 +16,14 @@ use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
-use baton_release::header::Header;
-use baton_release::header::SignHeader as _;
-use baton_release::header::SourceKind;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{
-    ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutDirection, RolloutVerdict,
+use baton_release::header::{Header, SignHeader as _, SourceKind};
+use baton_rollout::log::command::{
+    ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutVerdict,
 };
-use baton_rollout::cluster::group::Ports;
-use baton_rollout::cluster::policy::PolicyChange;
-use baton_rollout::cluster::signed_command::{CommandAuthor, LogCommand, SignedCommand};
+use baton_rollout::log::signed_command::{CommandAuthor, LogCommand, SignedCommand};
+use baton_rollout::rollout::state::RolloutDirection;
+use baton_rollout::state::ClusterState;
+use baton_traffic::balancer::ports::Ports;
 
 use super::state::HOLDERS;
 

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use baton_base::id::{Incarnation, LogIndex, Nonce, PermitId};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{CloseProof, ClusterCommand, Decision};
-use baton_rollout::cluster::permit::{PermitKind, PermitPhase};
+use baton_rollout::log::command::{CloseProof, ClusterCommand, Decision};
+use baton_rollout::permit::state::{PermitKind, PermitPhase};
+use baton_rollout::state::ClusterState;
 
 use super::founding::{RolloutIds, apply_command, found_mesh, node};
 use super::state::{Bounds, EntryIndex, HOLDERS, Mistake, ModelEntry, OpenPermit};

@@ -1,7 +1,7 @@
 //! The operator commands (pause, resume, promote, roll back, abort) that apply to a rollout in its
 //! current state, each with a description of its effect.
 
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 use serde::{Deserialize, Serialize};
 
 use super::{RolloutState, RolloutView};

@@ -3,14 +3,14 @@
 
 use std::path::PathBuf;
 
+use baton_agent::server_list::{ServerList, host_of};
 use baton_base::id::GroupName;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::agent::server_list::{ServerList, host_of};
-use baton_rollout::cluster::group::Ports;
-use baton_rollout::cluster::roster::Member;
+use baton_rollout::member::state::Member;
+use baton_traffic::balancer::ports::Ports;
 use baton_traffic::balancer::reading::BalancerStatus;
 
 use super::{BalancerServer, BalancerView};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use baton_base::slot::Slot;
-use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_document::policy::RolloutStrategy;
 use serde::{Deserialize, Serialize};
 
 /// Group, as a load balancer in front of it needs to know it.

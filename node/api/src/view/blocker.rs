@@ -6,8 +6,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::ServiceCondition;
-use baton_rollout::cluster::group::{Group, MemberState};
+use baton_rollout::group::state::{Group, MemberState};
+use baton_rollout::health::report::ServiceCondition;
 use serde::{Deserialize, Serialize};
 
 /// Reason why a new member does not serve.

@@ -4,8 +4,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::HealthReport;
-use baton_rollout::cluster::group::Group;
+use baton_rollout::group::state::Group;
+use baton_rollout::health::report::HealthReport;
 use serde::{Deserialize, Serialize};
 
 /// Progress of a release on the servers that need it.

@@ -5,7 +5,7 @@ pub use baton_base::text::{LISTED_NAMES_MAX, first_line, list_names};
 use core::cmp::Ordering;
 use core::fmt;
 
-use baton_rollout::cluster::blue_green::SwitchStep;
+use baton_rollout::rollout::state::SwitchStep;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 

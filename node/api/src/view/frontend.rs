@@ -6,8 +6,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::trusted_proxies::ProxyRestart;
+use baton_rollout::balancer::trusted_proxies::ProxyRestart;
+use baton_rollout::group::state::Group;
 use baton_traffic::site::certificate::Urgency;
 use serde::{Deserialize, Serialize};
 

@@ -10,17 +10,17 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, NodeId};
 use baton_base::time::{Instant, UnixTime};
+use baton_document::policy::freeze::FreezeWindow;
+use baton_document::policy::{OnFailure, Policy, RolloutStrategy};
+use baton_problem::fix;
+use baton_problem::fix::Fix;
 use baton_protocol::node::Node;
 use baton_release::origin::Origin;
-use baton_rollout::agent::report::ServiceCondition;
-use baton_rollout::cluster::freeze::FreezeWindow;
-use baton_rollout::cluster::group::{Group, MemberState};
-use baton_rollout::cluster::health::{AlarmCause, AlarmKind};
-use baton_rollout::cluster::policy::{OnFailure, Policy, RolloutStrategy};
-use baton_rollout::cluster::settings::consistency::Inconsistency;
-use baton_rollout::cluster::suspension::SuspensionKind;
-use baton_rollout::coordinator::user_impact::Trouble;
-use baton_rollout::fix::{self, Fix};
+use baton_rollout::group::state::{Group, MemberState};
+use baton_rollout::health::leader::user_impact::Trouble;
+use baton_rollout::health::report::ServiceCondition;
+use baton_rollout::health::state::{AlarmCause, AlarmKind};
+use baton_rollout::settings::state::{Inconsistency, SuspensionKind};
 use serde::{Deserialize, Serialize};
 
 use super::blocker::{MemberBlocker, member_blockers};
@@ -177,7 +177,7 @@ pub struct PolicyView {
     pub absent_after_ms: u64,
     /// Regard for the zones of the servers.
     #[serde(default)]
-    pub zones: baton_rollout::cluster::zones::ZonePolicy,
+    pub zones: baton_document::policy::ZonePolicy,
 }
 
 impl From<&Policy> for PolicyView {

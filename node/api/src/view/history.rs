@@ -2,10 +2,10 @@
 
 use baton_base::id::GroupName;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::rollout::Rollout;
-use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
+use baton_rollout::group::state::Group;
+use baton_rollout::rollout::state::Rollout;
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::{RolloutTask, TaskOutcome};
 use serde::{Deserialize, Serialize};
 
 use super::rollout::{RolloutState, phase_and_reason};

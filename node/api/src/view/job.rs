@@ -5,10 +5,10 @@ use crate::shell::suggest;
 
 use baton_base::id::GroupName;
 use baton_base::time::UnixTime;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::job::{OpenRun, PastRun, RunResult, ScheduledJob};
-use baton_rollout::cluster::task::TaskOutcome;
+use baton_rollout::group::state::Group;
+use baton_rollout::job::state::{OpenRun, PastRun, RunResult, ScheduledJob};
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::TaskOutcome;
 use serde::{Deserialize, Serialize};
 
 /// Scheduled job of a group.

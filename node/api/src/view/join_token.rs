@@ -3,7 +3,7 @@
 use baton_base::id::KeyId;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::join_token::KnownToken;
+use baton_rollout::member::state::KnownToken;
 use serde::{Deserialize, Serialize};
 
 use super::credential::scope_names;

@@ -6,11 +6,12 @@ use core::fmt;
 use baton_base::id::{MaintenanceId, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::{ServiceCondition, ServiceReport, describe_left_open};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::maintenance::{Maintenance, MaintenanceKind, WorkState};
-use baton_rollout::coordinator::Coordinator;
-use baton_rollout::coordinator::maintenance::judge;
+use baton_rollout::health::report::{ServiceCondition, ServiceReport};
+use baton_rollout::leader::Coordinator;
+use baton_rollout::legacy_text::describe_left_open;
+use baton_rollout::maintenance::leader::judge;
+use baton_rollout::maintenance::state::{Maintenance, MaintenanceKind, WorkState};
+use baton_rollout::state::ClusterState;
 use serde::{Deserialize, Serialize};
 
 /// Maintenance of one server.

@@ -9,11 +9,11 @@ use baton_base::time::Instant;
 use baton_mesh::diagnosis::{ConnectionEvidence, ConnectionFailure, TargetState, diagnose};
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::WriteFault;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::roster::Member;
-use baton_rollout::coordinator::connectivity::LinkMap;
+use baton_rollout::group::state::Group;
+use baton_rollout::health::report::WriteFault;
+use baton_rollout::member::leader::connectivity::LinkMap;
+use baton_rollout::member::state::Member;
+use baton_rollout::state::ClusterState;
 use serde::{Deserialize, Serialize};
 
 use super::distribution::{ReleaseDistribution, active_distributions};

@@ -6,10 +6,10 @@ use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::{HealthReport, ServiceCondition};
-use baton_rollout::cluster::group::{Group, MemberState};
-use baton_rollout::cluster::permit::PermitPurpose;
-use baton_rollout::cluster::roster::Member;
+use baton_rollout::group::state::{Group, MemberState};
+use baton_rollout::health::report::{HealthReport, ServiceCondition};
+use baton_rollout::member::state::Member;
+use baton_rollout::permit::state::PermitPurpose;
 use serde::{Deserialize, Serialize};
 
 use super::{AuditView, GroupView, MeshStatus, PastRolloutView, audit, past_rollouts, status};

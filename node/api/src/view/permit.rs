@@ -2,8 +2,8 @@
 //! maintenance, or to run a task.
 
 use baton_protocol::node::Node;
-use baton_rollout::cluster::maintenance::WorkState;
-use baton_rollout::cluster::permit::{Permit, PermitKind, PermitPurpose};
+use baton_rollout::maintenance::state::WorkState;
+use baton_rollout::permit::state::{Permit, PermitKind, PermitPurpose};
 use serde::{Deserialize, Serialize};
 
 /// Open permit.

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_document::definition::BuildLocation;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Rights;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::roster::Member;
-use baton_rollout::cluster::settings::definition::BuildLocation;
+use baton_rollout::group::state::Group;
+use baton_rollout::member::state::Member;
+use baton_rollout::state::ClusterState;
 use serde::{Deserialize, Serialize};
 
 /// Roles of a server.

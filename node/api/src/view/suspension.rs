@@ -10,11 +10,12 @@ use crate::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::suspension::{SiteClosure, SuspensionKind};
-use baton_rollout::coordinator::health_reports::HealthReports;
-use baton_rollout::coordinator::singleton::{Placement, SingletonPlanner};
+use baton_rollout::group::state::Group;
+use baton_rollout::health::leader::reports::HealthReports;
+use baton_rollout::settings::state::SuspensionKind;
+use baton_rollout::state::ClusterState;
+use baton_rollout::worker::leader::{Placement, SingletonPlanner};
+use baton_traffic::site::closure::SiteClosure;
 use serde::{Deserialize, Serialize};
 
 use super::{compare_names, list_names};

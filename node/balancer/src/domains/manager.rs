@@ -11,9 +11,8 @@ use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
 use baton_base::text::shorten;
-use baton_rollout::cluster::balancers::{CERTIFICATE_PROBLEM_BYTES_MAX, CertificateState};
-use baton_traffic::site::certificate::Urgency;
-use baton_traffic::site::certificate::{CertificateAttempts, DomainTarget, Validity};
+use baton_traffic::balancer::state::{CERTIFICATE_PROBLEM_BYTES_MAX, CertificateState};
+use baton_traffic::site::certificate::{CertificateAttempts, DomainTarget, Urgency, Validity};
 use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 //! release runs beside the old one).
 
 use baton_base::slot::Slot;
+use baton_document::policy::RolloutStrategy;
 use baton_host::nginx::ASSET_EXTENSIONS;
-use baton_rollout::cluster::policy::RolloutStrategy;
 
 use super::settings::inherited_defaults;
 use super::syntax::{backend_range, keyword};

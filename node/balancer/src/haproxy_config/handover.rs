@@ -1,10 +1,10 @@
 //! Last step of `--apply`: hands the backend over to the local node, which then keeps its servers
 //! up to date.
 
+use baton_agent::server_list::{ServerList, ServerListEntry};
 use baton_base::collect::CollectTree as _;
 use baton_base::slot::{SideBySide, Slot};
-use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::ports::Ports;
 
 use super::installation::HaProxyInstallation;
 use super::managed_upstream::ManagedUpstream;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::sync::{Mutex, PoisonError};
 
-use baton_rollout::agent::server_list::host_of;
+use baton_agent::server_list::host_of;
 
 use baton_api::view::NodeView;
 

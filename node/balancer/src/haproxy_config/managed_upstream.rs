@@ -7,9 +7,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_agent::server_list::ServerList;
 use baton_base::id::GroupName;
-use baton_rollout::agent::server_list::ServerList;
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::ports::Ports;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 

@@ -76,7 +76,7 @@ pub async fn diff(
 
 impl HaProxyRequest {
     /// Returns the group's servers at addresses that this machine can reach. They keep their
-    /// addresses from the `earlier_view` view where possible.
+    /// addresses from `earlier_view` where possible.
     async fn fetch_view(
         &self,
         context: &ClientContext,

@@ -3,10 +3,10 @@
 
 use std::net::IpAddr;
 
+use baton_agent::server_list::{ServerList, ServerListEntry};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_base::slot::Slot;
-use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
 
 use super::edit::BackendEdit;
 use super::settings::inherited_defaults;
@@ -142,7 +142,7 @@ fn with_state_file(edit: &BackendEdit<'_>, text: &str, backend: &str) -> String 
 #[cfg(test)]
 mod tests {
     use baton_base::id::NodeId;
-    use baton_rollout::cluster::group::Ports;
+    use baton_traffic::balancer::ports::Ports;
 
     use super::super::files::SurroundingFiles;
     use super::super::{HaProxyRequest, resolver};

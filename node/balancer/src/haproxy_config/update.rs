@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
+use baton_agent::server_list::ServerList;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::server_list::ServerList;
 
 use super::apply::run_reload;
 use super::installation::HaProxyInstallation;

@@ -4,9 +4,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use baton_agent::server_list::ServerList;
 use baton_base::id::GroupName;
-use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
-use baton_rollout::agent::server_list::ServerList;
+use baton_document::policy::RolloutStrategy;
+use baton_traffic::balancer::config_warning::{BalancerConfigWarning, ConfigImpact};
 
 use super::binary::{self, NginxBinary};
 use super::controller::test_or_regenerate;
@@ -152,7 +153,7 @@ pub async fn apply(
             }
             ConfigImpact::Unused if is_next_step_hint => message += &format!("\nnext, {fix}"),
             _ if effect == ConfigImpact::Unused
-                || effect.matters(view.has_process, view.strategy) =>
+                || effect.matters(view.has_process, view.strategy == RolloutStrategy::Canary) =>
             {
                 warnings.push(format!("{problem}\n    {fix}"))
             }

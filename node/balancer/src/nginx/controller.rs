@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use baton_agent::server_list::ServerList;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::server_list::ServerList;
 use baton_traffic::balancer::reading::BalancerStatus;
 use futures::future::join_all;
 

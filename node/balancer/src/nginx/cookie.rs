@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use baton_api::fix::Fix;
 use baton_base::id::GroupName;
 use baton_host::nginx::ASSET_EXTENSIONS;
-use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use baton_traffic::balancer::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_traffic::balancer::cookie::{ServingInstance, two_releases_serve};
 use baton_traffic::balancer::weight::Weight;
 

@@ -148,7 +148,7 @@ pub(crate) type HashWeights = Vec<(NodeName, u32)>;
 
 /// Returns the agent address of the first server in a list that has one.
 pub(super) fn first_agent_address(
-    list: &baton_rollout::agent::server_list::ServerList,
+    list: &baton_agent::server_list::ServerList,
 ) -> Option<SocketAddr> {
     list.values().find_map(|entry| Some(SocketAddr::new(entry.ip?, entry.ports.agent_check?)))
 }

@@ -16,9 +16,9 @@ use baton_base::id::GroupName;
 use baton_base::slot::ServerName;
 use baton_guard::request_counts::{Details, RequestCount};
 use baton_guard::routes::counts::{RouteCount, RouteTable};
-use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
-use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
+use baton_traffic::balancer::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_traffic::balancer::reading::{BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
+use baton_traffic::site::closure::{ClosureReport, SiteClosure};
 use baton_traffic::visit::BalancerSite;
 
 use super::access_log::AccessLogReader;
@@ -51,7 +51,8 @@ pub(super) struct NginxGroup {
     pub(super) closure: Option<ClosureReport>,
     /// Servers that nginx loaded last.
     loaded_servers: UpstreamServers,
-    /// Servers in the group's file. They differ from `loaded` while no loaded server gets traffic.
+    /// Servers in the group's file. They differ from `loaded_servers` while no loaded server gets
+    /// traffic.
     servers_on_disk: UpstreamServers,
     /// Instances that serve the static files missing from another release: the desired ones, and
     /// those that nginx loaded last.

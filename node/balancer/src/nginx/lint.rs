@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use baton_agent::server_list::ServerList;
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
-use baton_rollout::agent::server_list::ServerList;
+use baton_traffic::balancer::config_warning::{BalancerConfigWarning, ConfigImpact};
 
 use super::blocks::{Block, PassDirective};
 use super::files::{GroupPaths, HEADERS, is_managed};
@@ -63,8 +63,8 @@ fn sets_header(headers: &[&Directive<'_>], name: &str) -> bool {
     headers.iter().any(|it| it.word(1).eq_ignore_ascii_case(name))
 }
 
-/// Returns the lines that add the `new_headers` headers to a location. They repeat the inherited
-/// headers, which nginx would otherwise drop.
+/// Returns the lines that add `new_headers` to a location. They repeat the inherited headers, which
+/// nginx would otherwise drop.
 fn with_headers(block: &Block<'_>, new_headers: &[(&str, &str)]) -> String {
     let is_in_block = |header: &Directive<'_>| {
         block.location().block.iter().any(|other| std::ptr::eq(other, header))

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use baton_agent::server_list::ServerList;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::slot::ServerName;
-use baton_rollout::agent::server_list::ServerList;
 use baton_traffic::balancer::cookie::ServingInstance;
 use baton_traffic::balancer::upstream_selection::{
     UpstreamState, fallback_servers, file_sources, weights,

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use baton_agent::server_list::ServerList;
 use baton_base::slot::ServerName;
-use baton_rollout::agent::server_list::ServerList;
 
 use super::files::HashWeights;
 use super::layout;

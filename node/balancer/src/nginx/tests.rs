@@ -4,11 +4,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use baton_agent::server_list::{ServerList, ServerListEntry};
 use baton_base::id::NodeId;
 use baton_guard::request_counts::{Details, RequestCount};
-use baton_rollout::agent::config_warning::BalancerConfigWarning;
-use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
-use baton_rollout::cluster::group::Ports;
+use baton_traffic::balancer::config_warning::BalancerConfigWarning;
+use baton_traffic::balancer::ports::Ports;
 use baton_traffic::balancer::weight::Weight;
 use proptest::prelude::*;
 

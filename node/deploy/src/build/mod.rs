@@ -58,7 +58,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_host::keys::{local_signer, not_a_publisher};
 use baton_host::versions;
-use baton_rollout::cluster::ownership;
+use baton_rollout::log::ownership;
 use baton_source::definition::{read_definition, release_tree_path};
 use baton_source::{CheckoutDir, ReleaseSource};
 use command::{BuildSandbox, BuildStep};

@@ -248,7 +248,7 @@ async fn fetch(address: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// After the build, moves the runtimes into the files of the `release` if they are `is_shipped`,
+/// After the build, moves the runtimes into the directory `release` if `is_shipped` is set,
 /// and otherwise deletes them.
 pub(super) fn ship_or_delete(
     checkout: &Path,

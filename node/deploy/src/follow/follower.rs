@@ -9,7 +9,7 @@ use baton_operations::follow::{
     self, Attempt, AttemptOutcome, CHECK_INTERVAL_MIN, DeploymentStatus, FollowFacts, FollowStep,
     FollowTarget, KnownRelease, PastPhase, ReleaseChoice, RolloutSummary,
 };
-use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::rollout::state::RolloutDirection;
 use tokio::sync::Notify;
 
 use super::FollowSettings;
@@ -24,9 +24,8 @@ use baton_api::problem::{self, ProblemKind};
 use baton_api::request::Accepted;
 use baton_api::view;
 use baton_api::view::{ReleaseView, RolloutState, first_line};
-use baton_host::clock;
-use baton_host::follower_state;
 use baton_host::keys::{local_signer, not_a_publisher};
+use baton_host::{clock, follower_state};
 use baton_source::asset::AssetOptions;
 use baton_source::git::Repository;
 use baton_source::github::GithubClient;
@@ -54,12 +53,12 @@ pub(super) struct FollowDriver<'a> {
     state_machine: follow::Follower,
     /// Why the last check decided to wait.
     wait_reason: Option<String>,
-    /// Since when pushes have been waiting for the `after` group.
+    /// Since when pushes have been waiting for the group `predecessor`.
     waiting_since: Option<Instant>,
     arguments: Vec<String>,
 }
 
-/// A wait for the `after` group that lasts this long is reported as a problem.
+/// A wait for the `--after` group that lasts this long is reported as a problem.
 const HELD_UP_THRESHOLD: Duration = Duration::from_secs(30 * 60);
 
 /// Returns the arguments with which another server would follow the same source.
@@ -384,7 +383,7 @@ impl<'a> FollowDriver<'a> {
         let status = self.context.client.status().await?;
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Unless it follows its own asset, it
-        // uses the service of the `after` group.
+        // uses the service of the group `predecessor`.
         let predecessor = self.predecessor.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(predecessor?)) else {
             return Ok(Vec::new());

@@ -20,7 +20,7 @@ use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::Signer;
 use baton_release::build::build_number;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::cluster::build_request::SignedBuildRequest;
+use baton_rollout::release::build_request::SignedBuildRequest;
 use baton_source::ReleaseSource;
 use baton_source::definition::spec_of;
 use baton_upload::{Upload, UploadObserver, UploadTransport};

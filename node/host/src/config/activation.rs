@@ -4,7 +4,7 @@
 //! own: it overrides that of the group, and baton neither changes nor deletes it.
 
 use baton_base::id::GroupName;
-use baton_rollout::cluster::document::activation::Activation;
+use baton_document::activation::Activation;
 use toml_edit::{DocumentMut, Item, TomlError, Value};
 
 use super::edit::{edit_document, group_table};

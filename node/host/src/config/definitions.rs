@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::cluster::settings::definition::{LocalDefinition, ServiceLayout};
+use baton_document::definition::{LocalDefinition, ServiceLayout};
 
 use super::group::{GroupConfig, RawGroupConfig};
 use super::{ConfigError, SettingSource, unit};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
 use baton_base::slot::{SideBySide, Slot};
-use baton_rollout::cluster::document::activation::Activation;
+use baton_document::activation::Activation;
 use serde::{Deserialize, Deserializer};
 
 use super::container::ContainerConfig;

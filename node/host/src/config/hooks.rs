@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use baton_agent::controller::TrafficHook;
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::controller::TrafficHook;
 use serde::Deserialize;
 
 use super::values;

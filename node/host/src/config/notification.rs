@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::text::nearest;
-use baton_rollout::events::event::EventKind;
+use baton_operations::events::event::EventKind;
 use serde::Deserialize;
 
 use super::values;

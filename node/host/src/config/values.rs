@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_document::activation;
 use baton_files::engine::ContainerEngine;
-use baton_rollout::cluster::document::activation;
-use baton_rollout::events::event::EventKind;
+use baton_operations::events::event::EventKind;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 

@@ -7,9 +7,9 @@
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
+use baton_document::definition::GroupKind;
+use baton_document::site::SiteSettings;
 use baton_operations::proxy_chain::NginxHop;
-use baton_rollout::cluster::document::site::SiteSettings;
-use baton_rollout::cluster::settings::definition::GroupKind;
 
 use crate::site;
 use crate::snippet_files::{balancer_snippets_directory, read_snippet};

@@ -11,16 +11,15 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use baton_agent::releases::CheckScope;
 use baton_base::id::ReleaseId;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry, matches_pieces};
-use baton_rollout::agent::releases::CheckScope;
 
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
 use super::{Store, decode_header, disk, read_header, read_manifest};
 use crate::dir_handle::DirHandle;
 use crate::modified_files::is_unused_bytecode;
-use baton_files::error::StoreError;
-use baton_files::error::{IoContext, path_in_tree};
+use baton_files::error::{IoContext, StoreError, path_in_tree};
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 

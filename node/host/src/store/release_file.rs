@@ -169,9 +169,9 @@ pub fn write_release(
 }
 
 impl Store {
-    /// Stages the release in a file, whose signature the caller has checked. If a `known_releases`
-    /// release has the same version and content, that release is staged instead. Returns the staged
-    /// header, and whether the release was already staged.
+    /// Stages the release in a file, whose signature the caller has checked. If one of
+    /// `known_releases` has the same version and content, that release is staged instead. Returns
+    /// the staged header, and whether the release was already staged.
     ///
     /// `has_unit` means that a systemd unit may start the service, so the release needs no command.
     /// `find_chunk` supplies the chunks that neither the file nor another release has.

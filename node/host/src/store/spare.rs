@@ -163,7 +163,8 @@ impl Store {
     }
 }
 
-/// Returns the entry at `path`, with its index, if it is a directory just if the `found` one is.
+/// Returns the entry at `path`, with its index, if both it and `found` are directories or neither
+/// is.
 fn find<'a>(
     entries: &'a [ManifestEntry],
     path: &Path,

@@ -6,13 +6,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::owner::OWNER_WRITE;
+use baton_agent::releases::CheckScope;
 use baton_files::error::StoreError;
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 use baton_mesh::chunk::ChunkRef;
 use baton_release::dedup;
 use baton_release::manifest::{EntryKind, ManifestEntry};
-use baton_rollout::agent::releases::CheckScope;
 use rustix::fs::{FileType, Stat};
 
 use super::owner::is_restricted;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use baton_agent::port_owner::foreign_listener;
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::port_owner::foreign_listener;
 use baton_spec::service::{Readiness, ReadinessProbe};
 
 use super::{AdoptOptions, persist_paths};

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use baton_base::id::GroupName;
+use baton_document::activation::{Activation, is_url};
 use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::{Config, GroupConfig};
-use baton_rollout::cluster::document::activation::{Activation, is_url};
 use baton_service::directory::GroupDirectory;
 
 use super::machine::{EntryKind, Machine};

@@ -1,8 +1,8 @@
 //! Warns about ports that an active ufw blocks. baton never changes the rules of an admin's firewall.
 
+use baton_document::definition::GroupKind;
 use baton_host::config::{Config, ContainerConfig};
 use baton_operations::proxy_chain::{IngressRule, IngressSource};
-use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::ProvisionRequest;
 use super::change::run_command;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
-use baton_rollout::cluster::settings::definition::GroupDomains;
+use baton_document::definition::GroupDomains;
 use baton_traffic::balancer::external::IpNetwork;
 use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};
@@ -269,7 +269,7 @@ pub(super) fn add_running_nginx(
     Ok(())
 }
 
-/// Adds the initial config snippets of a site, and the `extra_presets` presets. The user may delete
+/// Adds the initial config snippets of a site, and those in `extra_presets`. The user may delete
 /// or rename them.
 pub(super) fn add_preset_snippets(
     plan: &mut ProvisioningPlan<'_>,

@@ -87,7 +87,7 @@ pub fn plan(request: &ProvisionRequest) -> Result<PlanSummary, String> {
     Ok(summary)
 }
 
-/// Applies the changes if they are still the ones that were `shown_summary`, and checks the result.
+/// Applies the changes if they are still the ones in `shown_summary`, and checks the result.
 /// Does blocking I/O.
 ///
 /// # Errors

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::id::GroupName;
+use baton_document::activation::Activation;
+use baton_document::definition::GroupKind;
+use baton_document::site::SiteSettings;
 use baton_operations::proxy_chain::{ChainRole, IngressRule, NginxHop};
-use baton_rollout::cluster::document::activation::Activation;
-use baton_rollout::cluster::document::site::SiteSettings;
-use baton_rollout::cluster::settings::definition::GroupKind;
-use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 use baton_traffic::balancer::external::IpNetwork;
+use baton_traffic::site::snippets::{ConfigSnippets, SnippetTarget};
 use serde::{Deserialize, Serialize};
 
 use super::external_balancer::ExternalBalancerSite;

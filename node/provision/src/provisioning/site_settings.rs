@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::GroupName;
+use baton_document::site::SiteSettings;
 use baton_files::access::FileAccess;
 use baton_files::file::replace;
 use baton_host::nginx::custom_directives::has_top_level;
@@ -16,7 +17,6 @@ use baton_host::snippet_files::{
     self, BALANCER_UPLOAD_LIMIT, PresetSnippet, SITE_UPLOAD_LIMIT, local_path, read_snippet,
 };
 use baton_operations::proxy_chain::NginxHop;
-use baton_rollout::cluster::document::site::SiteSettings;
 
 use super::change::{PlanStep, delete, indented, path_error, test_nginx};
 use super::local_machine::LocalMachine;

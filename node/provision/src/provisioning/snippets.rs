@@ -11,9 +11,7 @@ use baton_files::file::replace_private;
 use baton_host::provisioning_records::{WrittenSnippets, hash, store};
 use baton_host::site;
 use baton_host::snippet_files::{self, PRESETS, PresetSnippet, is_preset, local_path};
-use baton_rollout::cluster::settings::snippets::{
-    ConfigSnippets, SNIPPETS_BYTES_MAX, SnippetTarget,
-};
+use baton_traffic::site::snippets::{ConfigSnippets, SNIPPETS_BYTES_MAX, SnippetTarget};
 use serde::{Deserialize, Serialize};
 
 use super::change::{

@@ -10,6 +10,7 @@ use baton_balancer::domains::{SiteGrant, certbot, custom_certificate_path};
 use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
 use baton_balancer::nginx::{NginxSurvey, group_files};
 use baton_base::id::GroupName;
+use baton_document::definition::GroupKind;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::{BalancerKind, activation, edit};
 use baton_host::nginx::site_settings::HopSettings;
@@ -17,7 +18,6 @@ use baton_host::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
 use baton_host::site;
 use baton_host::snippet_files::{self, PRESETS, local_path};
 use baton_operations::proxy_chain::NginxHop;
-use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_traffic::site::domain::Domain;
 
 use super::kind;

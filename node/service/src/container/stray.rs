@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use baton_base::slot::Slot;
-use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
+use baton_document::definition::{GroupKind, ServiceLayout};
 use serde::{Deserialize, Serialize};
 
 use super::inspection::{Change, ContainerInfo, container_names, inspect};

@@ -104,8 +104,8 @@ impl Volume {
 
 impl Volumes {
     /// Finds the volumes for the image in `tree`: each `VOLUME`, and each `persist` path relative
-    /// to its working directory. Skips the paths that are already `mount_points` in another way.
-    /// Does blocking I/O.
+    /// to its working directory. Skips the paths in `mount_points`, which are already mounted in
+    /// another way. Does blocking I/O.
     pub(crate) fn for_image(
         group: &GroupName,
         tree: &Path,

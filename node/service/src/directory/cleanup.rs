@@ -99,9 +99,9 @@ impl GroupDirectory {
 
 impl LockedDirectory<'_> {
     /// Archives edits in the views that are out of service, and deletes the oldest views. The
-    /// latest view of the `next_view` release is kept, because the new view may need its files. A
-    /// failure only adds a note, since it must not block a switch. Returns `false` if a view stays
-    /// because it is in use.
+    /// latest view with the same release as `next_view` is kept, because the new view may need its
+    /// files. A failure only adds a note, since it must not block a switch. Returns `false` if a
+    /// view stays because it is in use.
     pub(super) fn clean_up(&self, next_view: View, tree: &Path, phase: CleanupPhase) -> bool {
         let is_stable = self.directory.is_stable();
         let views_to_keep = match phase {

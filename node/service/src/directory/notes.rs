@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use baton_rollout::agent::report::NOTES_MAX;
+use baton_rollout::health::report::NOTES_MAX;
 
 /// Pending messages of one group. Each is also written to the daemon's log. Clones share the list.
 #[derive(Clone, Debug, Default)]

@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use baton_agent::service::RoomFailure;
 use baton_api::view::format_bytes;
 use baton_base::id::ReleaseId;
 use baton_release::manifest::{Manifest, ManifestEntry};
-use baton_rollout::agent::service::RoomFailure;
 use rustix::fs::statvfs;
 
 use super::cleanup::CleanupPhase;

@@ -344,7 +344,7 @@ impl LockedDirectory<'_> {
         Ok(ancestors.filter_map(target).chain(persist.iter().cloned()).collect())
     }
 
-    /// Archives everything in the original directory that is not `needed_paths`, so that a
+    /// Archives everything in the original directory that is not in `needed_paths`, so that a
     /// persistent script cannot find the old site's code next to it.
     fn archive_unneeded(
         &self,

@@ -221,8 +221,8 @@ impl LockedDirectory<'_> {
     }
 
     /// Gives a file the modification time of the served one if the content is the same, and a later
-    /// time otherwise. A file that `is_shared` with the store keeps a time that is late enough, because
-    /// the store would read it again after a change.
+    /// time otherwise. A file that is shared with the store (`is_shared`) keeps a time that is late
+    /// enough, because the store would read it again after a change.
     pub(super) fn set_mtime(
         &self,
         (file, metadata): (&Path, &Metadata),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_rollout::cluster::settings::revision::check_name;
+use baton_rollout::settings::revision::check_name;
 
 use super::parser::{parse_entries, without_export};
 

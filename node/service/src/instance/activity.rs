@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use baton_rollout::agent::service::Connections;
+use baton_agent::service::Connections;
 use tokio::time::Instant;
 
 use super::requests::RequestSniffer;

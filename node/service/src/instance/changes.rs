@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use baton_agent::service::ServiceEvent;
 use baton_base::id::{ReleaseId, RevisionId};
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::cluster::trusted_proxies;
+use baton_rollout::balancer::trusted_proxies;
 
 use super::InstanceTask;
 use crate::isolation::HandoverPhase;

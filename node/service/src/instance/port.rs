@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use baton_rollout::agent::port_owner::{PortCheck, PortCheckResult};
-use baton_rollout::agent::service::ServiceEvent;
+use baton_agent::port_owner::{PortCheck, PortCheckResult};
+use baton_agent::service::ServiceEvent;
 
 use super::InstanceTask;
 use crate::kind::StartMethod;

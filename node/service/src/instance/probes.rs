@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
+use baton_agent::service::{ProbeFailure, ServiceEvent, WorkerState, startup_probe_interval};
 use baton_base::id::ReleaseId;
-use baton_rollout::agent::service::{
-    ProbeFailure, ServiceEvent, WorkerState, startup_probe_interval,
-};
 use baton_spec::service::ReadinessProbe;
 
 use super::{CONNECTION_COUNT_INTERVAL, InstanceTask};

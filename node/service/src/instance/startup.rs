@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use baton_agent::service::ProbeFailure;
 use baton_api::wall_clock::unix_time;
-use baton_rollout::agent::service::ProbeFailure;
 
 use super::InstanceTask;
 use crate::kind::StartMethod;

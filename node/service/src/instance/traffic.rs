@@ -4,11 +4,10 @@
 use std::io;
 use std::net::SocketAddr;
 
+use baton_agent::controller::BalancerInstruction;
+use baton_agent::service::{ProbeFailure, ServiceEvent};
+use baton_agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 use baton_base::failpoint::{self, Failpoint};
-use baton_rollout::agent::controller::BalancerInstruction;
-use baton_rollout::agent::service::ProbeFailure;
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use baton_rollout::agent::service::ServiceEvent;
+use baton_agent::service::ServiceEvent;
 use baton_spec::http_probe::HttpProbeOptions;
 use baton_spec::service::ReadinessProbe;
 use baton_traffic::visit::{VisitRequest, VisitResult};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use baton_base::collect::CollectTree as _;
-use baton_rollout::cluster::port_access::PortAccess;
+use baton_rollout::balancer::port_access::PortAccess;
 use baton_traffic::balancer::external::IpNetwork;
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use baton_agent::service::ProbeFailure;
 use baton_host::user::ProcessUser;
-use baton_rollout::agent::service::ProbeFailure;
 use baton_spec::service::{Readiness, ReadinessProbe};
 
 use super::probe;

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::connect;
 use crate::command;
 use crate::secrets::SecretRedactor;
-use baton_rollout::agent::service::ProbeFailure;
+use baton_agent::service::ProbeFailure;
 
 /// A valid response has only seven bytes.
 const RESPONSE_BYTES_MAX: usize = 1024;

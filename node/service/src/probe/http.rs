@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use baton_rollout::agent::service::ProbeFailure;
+use baton_agent::service::ProbeFailure;
 use baton_spec::http_probe::HttpProbeOptions;
 use baton_spec::service::http_port;
 use http_body_util::{BodyExt, Empty};

@@ -13,7 +13,7 @@ mod tls;
 use std::ffi::OsString;
 use std::path::Path;
 
-use baton_rollout::agent::service::ProbeFailure;
+use baton_agent::service::ProbeFailure;
 use baton_spec::service::{Readiness, ReadinessProbe};
 use tokio::net::TcpStream;
 use tokio::process::Command;

@@ -5,11 +5,11 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use baton_agent::service::WorkerState;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::ReleaseId;
-use baton_rollout::agent::service::WorkerState;
-use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_rollout::worker::state::SingletonLease;
 use baton_spec::service::ProcessSpec;
 use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};

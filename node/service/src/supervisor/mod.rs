@@ -10,9 +10,9 @@ pub mod shim;
 pub(super) mod shim_workers;
 pub mod unit;
 
+use baton_agent::service::WorkerState;
 use baton_base::id::ReleaseId;
-use baton_rollout::agent::service::WorkerState;
-use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_rollout::worker::state::SingletonLease;
 use baton_spec::service::ProcessSpec;
 
 use super::launch::{Audience, Launch};

@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
+use baton_agent::service::WorkerState;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text;
-use baton_rollout::agent::service::WorkerState;
-use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_rollout::worker::state::SingletonLease;
 use baton_spec::service::ProcessSpec;
 use tokio::sync::mpsc;
 

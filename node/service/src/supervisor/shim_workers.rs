@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use baton_agent::service::WorkerState;
 use baton_base::id::GroupName;
 use baton_host::store::write_atomically;
-use baton_rollout::agent::service::WorkerState;
-use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::worker::state::WorkerLimits;
 use baton_spec::service::ProcessSpec;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -64,9 +64,9 @@ fn container_timeout(text: &str) -> Option<&str> {
     lines.find_map(|line| line.strip_prefix("TimeoutStopSec=").or(line.strip_prefix("TimeoutSec=")))
 }
 
-/// Returns the lines to append to the `next_text` text of a unit, so that the process of
-/// `invocation` is still stopped with the settings in the `current_text` text. Otherwise systemd
-/// would apply the new settings to it, even if it is already stopping.
+/// Returns the lines to append to the unit file `next_text`, so that the process of `invocation` is
+/// still stopped with the settings in `current_text`. Otherwise systemd would apply the new
+/// settings to it, even if it is already stopping.
 pub fn for_old_process(current_text: &str, invocation: &str, next_text: &str) -> String {
     let current_text = without_old_process(current_text, Some(invocation)).unwrap_or(current_text);
     let lines = match StopSettings::from_unit_text(current_text) {

@@ -1,7 +1,7 @@
 //! The log of events that this node has detected. It is stored on disk, so that event streams and
 //! notifications resume after a restart.
 //!
-//! `watch` detects the events with `baton_rollout::events`.
+//! `watch` detects the events with `baton_operations::events`.
 
 mod watch;
 
@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use baton_rollout::events::event::{EventKind, MonitorEvent};
-use baton_rollout::events::observer::Observer;
+use baton_operations::events::event::{EventKind, MonitorEvent};
+use baton_operations::events::observer::Observer;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch::Sender};
 
@@ -179,7 +179,7 @@ impl EventLog {
 mod tests {
     use baton_base::time::UnixTime;
 
-    use baton_rollout::cluster::ClusterState;
+    use baton_rollout::state::ClusterState;
 
     use super::*;
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
+use baton_operations::events::event::{EventKind, MonitorEvent};
+use baton_operations::events::observer::{MemberReachability, Observer};
 use baton_protocol::node::Node;
-use baton_rollout::events::event::{EventKind, MonitorEvent};
-use baton_rollout::events::observer::{MemberOutage, MemberReachability, Observer};
+use baton_rollout::health::leader::reports::MemberOutage;
 use serde::de::IgnoredAny;
 
 use crate::monitor::Monitor;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_agent::server_list::ServerList;
 use baton_base::id::GroupName;
 use baton_base::slot::{ServerName, Slot};
 use baton_protocol::node::Node;
-use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
-use baton_rollout::agent::server_list::ServerList;
+use baton_traffic::balancer::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_traffic::balancer::reading::{AgentCheckState, BalancerReading, BalancerStatus};
 
 use baton_api::fix::Fix;
@@ -78,7 +78,7 @@ pub(super) fn warnings(node: &Node) -> Vec<BalancerWarning> {
         .iter()
         .flat_map(|(name, group_warnings)| group_warnings.iter().map(move |it| (name, it)));
     let matters = |(name, warning): &(&GroupName, &BalancerConfigWarning)| {
-        node.cluster().groups().get(*name).is_some_and(|group| warning.concerns(group))
+        node.cluster().groups().get(*name).is_some_and(|group| group.is_concerned_by(warning))
     };
     let to_api_warning = |(name, warning): (&GroupName, &BalancerConfigWarning)| BalancerWarning {
         group: name.to_string(),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use baton_base::id::NodeId;
 use baton_mesh::diagnosis::{ConnectionFailure, is_private, share_subnet};
-use baton_rollout::cluster::roster::Member;
+use baton_rollout::member::state::Member;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 

@@ -10,16 +10,16 @@ use baton_balancer::binary;
 use baton_balancer::domains::SiteGrant;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
+use baton_document::activation::Activation;
+use baton_document::definition::GroupKind;
+use baton_document::site::SiteSettings;
 use baton_host::config::{Config, GroupConfig};
 use baton_host::nginx::site_settings::HopSettings;
 use baton_host::{follower_state, site, snippet_files};
 use baton_operations::proxy_chain::{ChainRole, NginxHop, ProxyChain};
 use baton_protocol::node::Node;
-use baton_rollout::cluster::document::activation::Activation;
-use baton_rollout::cluster::document::site::SiteSettings;
-use baton_rollout::cluster::settings::definition::GroupKind;
-use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 use baton_service::settings_support::is_activation_outdated;
+use baton_traffic::site::snippets::{ConfigSnippets, SnippetTarget};
 
 /// What the cluster state expects of this server.
 pub(super) struct ExpectedSetup {

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use baton_rollout::events::event::MonitorEvent;
+use baton_operations::events::event::MonitorEvent;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, SinglePart};
 use lettre::{Address, Message};
@@ -91,7 +91,7 @@ impl NotificationMessage<'_> {
 #[cfg(test)]
 mod tests {
     use baton_base::time::UnixTime;
-    use baton_rollout::events::event::EventKind;
+    use baton_operations::events::event::EventKind;
 
     use super::*;
 

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
+use baton_operations::events::event::{EventKind, MonitorEvent};
 use baton_operations::monitor::claims::{
     ClaimResponse, NotificationClaim, NotificationId, SEND_TIMEOUT,
 };
-use baton_rollout::events::event::{EventKind, MonitorEvent};
 use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

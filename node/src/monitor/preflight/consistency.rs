@@ -8,11 +8,10 @@ use baton_base::id::NodeId;
 use baton_host::snippet_files;
 use baton_operations::shared_storage::without_evidence;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::settings::consistency::{
-    Consistency, ConsistencyReport, Inconsistency,
-};
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_rollout::group::state::Group;
+use baton_rollout::settings::consistency::ConsistencyReport;
+use baton_rollout::settings::state::{Consistency, Inconsistency};
+use baton_traffic::site::snippets::ConfigSnippets;
 use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId};
 use baton_operations::shared_storage::{self, MarkerTrial, PathSharing, PersistPathStatus};
-use baton_rollout::cluster::settings::consistency::Consistency;
+use baton_rollout::settings::state::Consistency;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -171,8 +171,8 @@ pub(crate) async fn check(
     results
 }
 
-/// Checks whether a `new_server` server has the storage that the `others` share. Returns `None` if
-/// the responses are inconclusive.
+/// Checks whether `new_server` has the storage that the `others` share. Returns `None` if the
+/// responses are inconclusive.
 pub(super) async fn compare(
     node: &NodeHandle,
     group: &GroupName,
@@ -233,7 +233,7 @@ pub(crate) async fn paths_with_data(
     Some(statuses)
 }
 
-/// Checks whether a `new_server` server sees all data of the `only_server` server in service.
+/// Checks whether `new_server` sees all data of `only_server`, the only server in service.
 /// Returns `None` if the responses are inconclusive.
 pub(super) async fn compare_with_only_server(
     node: &NodeHandle,

@@ -5,7 +5,7 @@ use baton_api::health::{Disk, NodeHealth};
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::format_bytes;
 use baton_operations::monitor::machine::{DiskResource, DiskShortage, disk_shortage};
-use baton_rollout::agent::report::WriteFault;
+use baton_rollout::health::report::WriteFault;
 
 use super::Observations;
 

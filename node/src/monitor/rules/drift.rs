@@ -3,7 +3,7 @@
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::list_names;
-use baton_rollout::cluster::settings::consistency::Inconsistency;
+use baton_rollout::settings::state::Inconsistency;
 
 use super::Observations;
 

@@ -1,7 +1,7 @@
 //! Rules for groups, based on the leader's current view.
 
-use baton_rollout::cluster::health::AlarmKind;
-use baton_rollout::coordinator::singleton::Placement;
+use baton_rollout::health::state::AlarmKind;
+use baton_rollout::worker::leader::Placement;
 
 use super::{Observations, balancer, servers};
 use baton_api::fix::Fix;

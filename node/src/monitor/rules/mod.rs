@@ -247,7 +247,7 @@ mod tests {
             },
             |observations| observations.health.nodes[0].lacks_room = true,
             |observations| {
-                let fault = baton_rollout::agent::report::WriteFault::Hangs;
+                let fault = baton_rollout::health::report::WriteFault::Hangs;
                 observations.status.write_faults.insert("web2".to_owned(), fault);
             },
         ];

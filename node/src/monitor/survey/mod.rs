@@ -14,14 +14,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use baton_operations::events::event::MonitorEvent;
 use baton_operations::monitor::problem_tracker::ProblemTracker;
-use baton_rollout::events::event::MonitorEvent;
 use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;
 use super::rules::Observations;
-use baton_api::health::LocalSetup;
-use baton_api::health::MeshHealth;
+use baton_api::health::{LocalSetup, MeshHealth};
 use baton_api::problems::Problem;
 use baton_api::view::{MeshStatus, SiteRecord};
 pub(super) use rounds::run;

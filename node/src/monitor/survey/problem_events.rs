@@ -1,8 +1,8 @@
 //! Creates events when a confirmed problem starts or ends.
 
 use baton_base::time::UnixTime;
+use baton_operations::events::event::{EventKind, MonitorEvent};
 use baton_operations::monitor::problem_tracker::ProblemChanges;
-use baton_rollout::events::event::{EventKind, MonitorEvent};
 
 use baton_api::fix::ShellContext;
 use baton_api::problems::{EventPolicy, Problem};

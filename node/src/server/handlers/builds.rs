@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use baton_base::codec;
 use baton_base::id::{GroupName, LogIndex};
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
-use baton_rollout::cluster::build_request::{BuildRejection, SignedBuildRequest};
+use baton_rollout::release::build_request::{BuildRejection, SignedBuildRequest};
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param};
 use crate::driver::NodeHandle;

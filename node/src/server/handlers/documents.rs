@@ -10,10 +10,10 @@ use baton_api::fix::Fix;
 use baton_api::wait::{require, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
+use baton_document::policy::RolloutStrategy;
 use baton_protocol::node::{Operation, OperationError};
-use baton_rollout::cluster::document::preview::ChangePreview;
-use baton_rollout::cluster::event::CommandRejection;
-use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_rollout::group::preview::ChangePreview;
+use baton_rollout::log::event::CommandRejection;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;

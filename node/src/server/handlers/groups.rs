@@ -3,18 +3,17 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::fix::Fix;
-use baton_api::request::SuspensionRequest;
+use baton_api::request::{Accepted, AdminRequest, GroupRequest, LogTailQuery, SuspensionRequest};
 use baton_api::shell::suggest;
 use baton_base::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::settings::SettingsCommand;
-use baton_rollout::cluster::suspension::SuspensionCommand;
+use baton_rollout::group::suspension::SuspensionCommand;
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::settings::command::SettingsCommand;
 
 use super::{Body, MonitorExtractor, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use baton_api::error::ApiError;
 use baton_api::output::{OutputPage, OutputQuery};
-use baton_api::request::{Accepted, AdminRequest, GroupRequest, LogTailQuery};
 use baton_api::view;
 use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
 use baton_balancer::state_file;

@@ -9,7 +9,7 @@ use axum::extract::State;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName, ServiceName};
 use baton_release::header::ReadHeader as _;
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 use baton_spec::task::TaskSummary;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;

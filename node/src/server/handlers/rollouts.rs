@@ -4,11 +4,10 @@ use crate::monitor::query::NodeQuery;
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{GroupName, PermitId, RolloutId};
+use baton_operations::deploy_queue::QueueTicket;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::command::RolloutDirection;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::cluster::rollback::RollbackLimits;
-use baton_rollout::coordinator::deploy_queue::QueueTicket;
+use baton_rollout::group::state::Group;
+use baton_rollout::rollout::state::{RollbackLimits, RolloutDirection};
 
 use super::plans::{Change, enforce_checks};
 use super::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};

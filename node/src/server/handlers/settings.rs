@@ -7,12 +7,13 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{GroupName, NodeName};
+use baton_document::definition::ServiceLayout;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::settings::definition::ServiceLayout;
-use baton_rollout::cluster::settings::edit::{self, SettingsEdit, VariableScope};
-use baton_rollout::cluster::settings::revision::SealedChange;
-use baton_rollout::cluster::settings::revision::SettingsActivation;
+use baton_rollout::settings::command::{SealedChange, SettingsActivation};
+use baton_rollout::settings::edit;
+use baton_rollout::settings::edit::SettingsEdit;
+use baton_rollout::settings::state::VariableScope;
 
 use super::plans::{Change, enforce_checks};
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
@@ -175,7 +176,7 @@ async fn submit_change(
             .get(&edit.group)
             .ok_or_else(|| unknown_group_error(&edit.group))?;
         let to_api_error =
-            |it: baton_rollout::cluster::event::CommandRejection| ApiError::refused(it.to_string());
+            |it: baton_rollout::log::event::CommandRejection| ApiError::refused(it.to_string());
         // Check first, or a key without this right could guess values.
         node_state.check_may_change_variables(&edit.group).map_err(to_api_error)?;
         let is_kept_for_retry = node_state.cluster().keeps_settings_for_retry(group);

@@ -13,7 +13,8 @@ use baton_files::file::replace_private;
 use baton_host::keys;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::settings::consistency::{Consistency, ConsistencyReport};
+use baton_rollout::settings::consistency::ConsistencyReport;
+use baton_rollout::settings::state::Consistency;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 

@@ -10,8 +10,8 @@ use baton_base::id::{GroupName, NodeId, ReleaseId, Version};
 use baton_host::clock;
 use baton_protocol::node::{self, Input, Operation};
 use baton_release::header::Header;
-use baton_rollout::cluster::log_access::LogAccessPass;
-use baton_rollout::cluster::prefetch::ReleaseCommand;
+use baton_rollout::group::log_access::LogAccessPass;
+use baton_rollout::release::prefetch::ReleaseCommand;
 use futures::{StreamExt as _, stream};
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};

@@ -5,7 +5,7 @@ use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use baton_base::id::GroupName;
 use baton_mesh::trust::credential::Permission;
-use baton_rollout::cluster::ownership::check_permission;
+use baton_rollout::log::ownership::check_permission;
 
 use super::routes::{ClientExtractor, RemoteClient, authorize, check_group, random_nonce};
 use crate::driver::NodeHandle;

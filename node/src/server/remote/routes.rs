@@ -8,9 +8,9 @@ use baton_api::wait::observe_until;
 use baton_base::id::{GroupName, KeyId, ServiceName};
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::credential::Credential;
+use baton_operations::deploy_queue::QueueTicket;
 use baton_protocol::node::Operation;
-use baton_rollout::cluster::signed_command::ExternallySignedCommand;
-use baton_rollout::coordinator::deploy_queue::QueueTicket;
+use baton_rollout::log::signed_command::ExternallySignedCommand;
 
 use super::key_locks::KeyLocks;
 use super::{permission_handlers, upload};

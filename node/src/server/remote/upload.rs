@@ -10,9 +10,8 @@ use baton_api::error::ApiError;
 use baton_api::upload::{REQUEST_BYTES_MAX, UploadRequest, UploadResponse};
 use baton_base::id::ReleaseId;
 use baton_host::store::ReleaseFile;
-use baton_release::header::SourceKind;
-use baton_release::header::{Header, ReadHeader as _};
-use baton_rollout::cluster::ClusterState;
+use baton_release::header::{Header, ReadHeader as _, SourceKind};
+use baton_rollout::state::ClusterState;
 use baton_upload::UploadReceiver;
 use baton_upload::cache::UploadCache;
 

@@ -1,7 +1,7 @@
 //! Renders a rollout with its action buttons, and the releases that are spreading to the servers.
 
 use baton_guard::record::GuardResult;
-use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::log::command::RolloutOperation;
 use maud::{Markup, html};
 
 use super::components::{approval_badge, badge, highlight_commands, time};

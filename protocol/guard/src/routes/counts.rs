@@ -95,8 +95,8 @@ impl<V: Default> RouteTable<V> {
         self.0.retain(|_, (_, value)| keep(value));
     }
 
-    /// Turns one server's finished requests into route counts that fit into a reading with this
-    /// many `server_count`.
+    /// Turns one server's finished requests into route counts that fit into a reading with
+    /// `server_count` servers.
     pub fn summarize(
         &mut self,
         finished_requests: BTreeMap<(String, RequestOutcome), u32>,

@@ -39,10 +39,10 @@ struct BlockAssignment {
     missing_initially: u32,
     /// Number of these neighbors that have not announced the block yet.
     still_missing: u32,
-    /// Whether `to` has acknowledged the block.
+    /// Whether `receiver` has acknowledged the block.
     received: bool,
-    /// Whether `to` was already late when it got the block, which means that no better receiver was
-    /// missing it.
+    /// Whether `receiver` was already late when it got the block, which means that no better
+    /// receiver was missing it.
     is_last_resort: bool,
 }
 

@@ -313,7 +313,7 @@ fn rank_receivers<'a>(
 ///
 /// - fewest uploads in progress
 /// - other zones first, because a whole zone waits for such a receiver
-/// - in a `is_large_mesh` mesh, fewest blocks
+/// - in a large mesh (`is_large_mesh`), fewest blocks
 /// - least recently served
 ///
 /// Without the third criterion, a receiver with busy neighbors would finish long after the others:

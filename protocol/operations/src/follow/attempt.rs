@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::FollowTarget;
 use super::target::AGAIN_SUFFIX;
 use baton_base::id::{ReleaseId, RolloutId, Sequence, Version};
-use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::rollout::state::RolloutDirection;
 
 /// Attempt to deploy a target. Drop it after a transient failure, such as a missing quorum: the
 /// next check then retries without a delay.

@@ -107,7 +107,7 @@ pub struct Follower {
     latest_target: Option<FollowTarget>,
     /// Last rollout of the group when the source was read.
     last_rollout_at_read: RolloutId,
-    /// Change of the source to `latest`. Cleared when that target has a result.
+    /// Change of the source to `latest_target`. Cleared when that target has a result.
     source_change: Option<SourceChange>,
     /// Attempt whose target is being deployed, by this server or another one.
     in_progress: Option<Attempt>,

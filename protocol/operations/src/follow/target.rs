@@ -1,7 +1,7 @@
 //! A *target* is a push or a GitHub release that a follower deploys. Its result is derived from the
 //! group's past rollouts.
 
-use baton_rollout::fix::Fix;
+use baton_problem::fix::Fix;
 
 use baton_base::id::{GroupName, RolloutId, Version};
 use baton_release::build;

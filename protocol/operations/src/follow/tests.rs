@@ -2,7 +2,7 @@
 
 use super::*;
 use baton_base::id::{LogIndex, ReleaseId, Sequence};
-use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::rollout::state::RolloutDirection;
 
 const IDLE: FollowStep = FollowStep::Wait { reason: None };
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{WorkflowBlocker, WorkflowProgress, WorkflowStep};
 use baton_base::id::NodeName;
-use baton_rollout::cluster::document::preview::ChangePreview;
+use baton_rollout::group::preview::ChangePreview;
 
 /// How long the daemons may take to restart and to move their idle slots (where the next release
 /// starts) to a new port, and the balancers to follow.

@@ -8,16 +8,15 @@ use serde::Deserialize;
 
 use super::SignedHeaderV1;
 use super::state::unsigned_release;
-use crate::cluster::cap::Cap;
-use crate::cluster::command::{
-    CloseProof, ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutDirection,
-    RolloutOperation, RolloutVerdict,
+use crate::log::apply::AppliedEntry;
+use crate::log::command::{
+    CloseProof, ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutOperation,
+    RolloutVerdict,
 };
-use crate::cluster::group::Ports;
-use crate::cluster::permit::{PermitKind, PermitPhase};
-use crate::cluster::policy::{OnFailure, PolicyChange};
-use crate::cluster::signed_command::VerifiedCommand;
-use crate::cluster::{AppliedEntry, ClusterState};
+use crate::log::signed_command::VerifiedCommand;
+use crate::permit::state::{PermitKind, PermitPhase};
+use crate::rollout::state::RolloutDirection;
+use crate::state::ClusterState;
 use baton_base::codec::{self, DecodeError};
 use baton_base::id::{
     Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, Nonce, PermitId,
@@ -25,9 +24,12 @@ use baton_base::id::{
 };
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
+use baton_document::policy::cap::Cap;
+use baton_document::policy::{OnFailure, PolicyChange};
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::{self, SignaturePurpose};
+use baton_traffic::balancer::ports::Ports;
 
 #[derive(Deserialize)]
 enum CommandV1 {

@@ -8,8 +8,9 @@ mod state;
 
 use serde::Deserialize;
 
-use crate::agent::journal::{Journal, JournalStep};
-use crate::cluster::{AppliedEntry, ClusterState};
+use crate::log::apply::AppliedEntry;
+use crate::permit::journal::{Journal, JournalStep};
+use crate::state::ClusterState;
 use baton_base::codec::{self, DecodeError};
 use baton_base::id::{KeyId, LogIndex, ReleaseId};
 use baton_mesh::consensus::CommittedEntry;

@@ -7,17 +7,15 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::SignedHeaderV1;
-use crate::cluster::ClusterState;
-use crate::cluster::audit::{AuditEntry, AuditLog};
-use crate::cluster::cap::Cap;
-use crate::cluster::group::{Group, GroupMember, MemberState, Ports};
-use crate::cluster::inherited_state::InheritedState;
-use crate::cluster::join_token::KnownToken;
-use crate::cluster::permit::{Permit, PermitKind, PermitPhase, PermitPurpose, RolloutStep};
-use crate::cluster::policy::{OnFailure, Policy};
-use crate::cluster::release::RegisteredRelease;
-use crate::cluster::rollout::{Rollout, RolloutPhase};
-use crate::cluster::roster::Member;
+use crate::group::state::{Group, GroupMember, MemberState};
+use crate::log::inherited_state::InheritedState;
+use crate::log::state::{AuditEntry, AuditLog};
+use crate::member::state::KnownToken;
+use crate::member::state::Member;
+use crate::permit::state::{Permit, PermitKind, PermitPhase, PermitPurpose, RolloutStep};
+use crate::release::state::RegisteredRelease;
+use crate::rollout::state::{Rollout, RolloutPhase};
+use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{
     Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, NodeName,
@@ -25,11 +23,14 @@ use baton_base::id::{
 };
 use baton_base::slot::Slot;
 use baton_base::time::UnixTime;
+use baton_document::policy::cap::Cap;
+use baton_document::policy::{OnFailure, Policy};
 use baton_mesh::consensus::VoterSet;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::Scope;
 use baton_release::format_v1::HeaderV1;
+use baton_traffic::balancer::ports::Ports;
 
 #[derive(Deserialize)]
 pub(super) struct ClusterStateV1 {

@@ -10,6 +10,9 @@ use crate::node::event::{Input, Operation, OperationError, OperationResponse, Ou
 use crate::node::{Node, NodeConfig, SignedBatch};
 use crate::replica::LogMessage;
 use crate::wire::Message;
+use baton_agent::controller::ServiceAction;
+use baton_agent::releases::{ManifestContents, StoreCommand, StoreEvent};
+use baton_agent::service::ServiceEvent;
 use baton_base::codec;
 use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::{
@@ -31,18 +34,14 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{
     JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
 };
-use baton_release::header::Header;
-use baton_release::header::SignHeader as _;
-use baton_release::header::SourceKind;
-use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
-use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
-use baton_rollout::cluster::group::Ports;
-use baton_rollout::cluster::signed_command::{
+use baton_release::header::{Header, SignHeader as _, SourceKind};
+use baton_rollout::log::command::{ClusterCommand, NewRollout};
+use baton_rollout::log::signed_command::{
     CommandAuthor, ExternallySignedCommand, LogCommand, SignedCommand,
 };
+use baton_rollout::rollout::state::RolloutDirection;
+use baton_rollout::state::ClusterState;
+use baton_traffic::balancer::ports::Ports;
 
 /// Test keys, named by the byte that fills their seeds.
 pub(super) const ROOT: u8 = 1;

@@ -12,13 +12,13 @@ use crate::node::{Node, NodeConfig};
 use crate::wire::Message;
 use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, MeshId, NodeId, RequestId};
+use baton_document::policy::PolicyChange;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::ConnectionEvent;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
-use baton_rollout::cluster::command::ClusterCommand;
-use baton_rollout::cluster::policy::PolicyChange;
-use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
+use baton_rollout::log::command::ClusterCommand;
+use baton_rollout::log::signed_command::{CommandAuthor, SignedCommand};
 
 /// The member that is not one of the three voters.
 const FOURTH: u8 = 14;

@@ -7,7 +7,7 @@ use crate::node::event::Operation;
 use baton_base::codec;
 use baton_base::disk::DiskKey;
 use baton_base::id::Term;
-use baton_rollout::cluster::ClusterState;
+use baton_rollout::state::ClusterState;
 
 /// Returns a host that has migrated `state`, from a log that ends in `term`.
 fn migrated(mesh: &mut Mesh, number: u8, mut state: ClusterState, term: u64) -> Host {

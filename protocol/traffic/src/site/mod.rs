@@ -1,4 +1,6 @@
 //! The domains of a site, and their certificates.
 
 pub mod certificate;
+pub mod closure;
 pub mod domain;
+pub mod snippets;

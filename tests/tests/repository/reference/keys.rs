@@ -189,6 +189,6 @@ fn the_page_and_the_schema_of_baton_toml_are_current() {
 fn the_schema_of_a_groups_file_is_current() {
     let schema = schemars::generate::SchemaSettings::draft07()
         .into_generator()
-        .into_root_schema_for::<baton_rollout::cluster::document::GroupDocument>();
+        .into_root_schema_for::<baton_document::GroupDocument>();
     assert_current("group-toml.schema.json", &format!("{:#}\n", schema.to_value()));
 }

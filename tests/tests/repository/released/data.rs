@@ -9,6 +9,7 @@ use baton_base::codec;
 use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
+use baton_document::GroupDocument;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{ReleaseFile, Store};
 use baton_mesh::consensus::StoredLog;
@@ -16,9 +17,8 @@ use baton_mesh::trust::credential::{Permission, Signer};
 use baton_mesh::trust::token::{JoinToken, TokenError};
 use baton_node::state_db::{STATE_FILE, read_copy as read_state};
 use baton_protocol::node::{Migration, Node};
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::state::ClusterState;
 use baton_tests::binaries::{ExitOutput, baton, run};
 use baton_tests::released::{
     COMMITS, DIRECTORY, FORMAT_1_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT, FORMAT_6_COMMIT,

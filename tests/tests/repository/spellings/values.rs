@@ -1,10 +1,10 @@
 //! Spellings of single values, and of `node.toml` and `baton.toml`.
 
 use baton_base::id::Version;
+use baton_document::policy::cap::Cap;
+use baton_document::policy::freeze::FreezeWindow;
 use baton_host::config::{Config, LogFormat};
 use baton_mesh::swarm::Rate;
-use baton_rollout::cluster::cap::Cap;
-use baton_rollout::cluster::freeze::FreezeWindow;
 use baton_spec::service;
 use proptest::prelude::*;
 use proptest::sample::select;

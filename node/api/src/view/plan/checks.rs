@@ -4,13 +4,14 @@
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::slot::SideBySide;
 use baton_base::time::{Instant, UnixTime};
+use baton_document::policy::cap::CapError;
+use baton_problem::fix::Explanation;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::MemoryShortage;
-use baton_rollout::cluster::cap::CapError;
-use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
-use baton_rollout::cluster::event::CommandRejection;
-use baton_rollout::cluster::group::Group;
-use baton_rollout::fix::Explanation;
+use baton_rollout::group::state::Group;
+use baton_rollout::health::report::MemoryShortage;
+use baton_rollout::log::command::NewRollout;
+use baton_rollout::log::event::CommandRejection;
+use baton_rollout::rollout::state::RolloutDirection;
 use baton_traffic::balancer::reading::AgentCheckState;
 
 use super::{PlannedRelease, RolloutPlan};

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use baton_base::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_base::time::Instant;
+use baton_document::policy::RolloutStrategy;
+use baton_document::policy::cap::CapError;
 use baton_protocol::node::Node;
-use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::cap::CapError;
-use baton_rollout::cluster::group::{Group, MemberState};
-use baton_rollout::cluster::policy::RolloutStrategy;
-use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
-use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
+use baton_rollout::group::state::{Group, MemberState};
+use baton_rollout::rollout::state::{Rollout, RolloutPhase};
+use baton_rollout::state::ClusterState;
+use baton_rollout::task::state::{RolloutTask, TaskOutcome};
 use baton_spec::service::ServiceSpec;
 use baton_spec::task::TaskSummary;
 use serde::{Deserialize, Serialize};
@@ -149,7 +149,7 @@ impl RolloutPlan {
         self
     }
 
-    /// Returns the group with its `intended`, for [`Problem::unless_intended`].
+    /// Returns the group's name and its `intended` entries, for [`Problem::unless_intended`].
     pub fn intentions(&self) -> (&str, &BTreeSet<String>) {
         (&self.group, &self.intended)
     }

@@ -6,9 +6,9 @@ mod undo;
 use std::path::Path;
 
 use baton_api::settings::SettingsView;
-use baton_rollout::cluster::document::GroupDocument;
-use baton_rollout::cluster::settings::keys::Secret;
-use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_base::secret::Secret;
+use baton_document::GroupDocument;
+use baton_traffic::site::snippets::ConfigSnippets;
 use serde_json::json;
 
 use super::change::DEFAULT_SITE;

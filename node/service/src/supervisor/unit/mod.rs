@@ -25,13 +25,13 @@ pub(crate) mod workers;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_agent::service::WorkerState;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
-use baton_rollout::agent::service::WorkerState;
-use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_rollout::worker::state::SingletonLease;
 use baton_spec::service::ProcessSpec;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};

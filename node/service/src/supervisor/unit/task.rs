@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use baton_rollout::cluster::task::TaskOutcome;
+use baton_rollout::task::state::TaskOutcome;
 use baton_spec::service::ProcessSpec;
 use tokio::time::{Instant, sleep};
 

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use baton_agent::service::WorkerState;
 use baton_base::id::RevisionId;
-use baton_rollout::agent::service::WorkerState;
-use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_rollout::worker::state::SingletonLease;
 
 use super::UnitSupervisor;
 use super::generated::{UnitProcess, error_at};
@@ -219,7 +219,7 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Queues a restart of the workers, but only a stop for the `once_units` workers. Does not
+    /// Queues a restart of the workers, but only a stop for those in `once_units`. Does not
     /// wait, because a worker may take minutes to finish its job.
     async fn restart_workers(
         &mut self,

@@ -1,0 +1,76 @@
+//! Converts a group's document to and from TOML, and computes the differences between two
+//! documents.
+
+use core::fmt;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+
+use crate::GroupDocument;
+use baton_base::collect::CollectTree as _;
+
+pub const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
+
+/// Key whose value changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", schemars(rename = "Difference"))]
+pub struct KeyDifference {
+    /// Key with its table, such as `policy.soak`.
+    pub key: String,
+    /// Present value in TOML, if there is one.
+    pub before: Option<String>,
+    /// New value in TOML, if there is one.
+    pub after: Option<String>,
+}
+
+impl fmt::Display for KeyDifference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [before, after] =
+            [&self.before, &self.after].map(|value| value.as_deref().unwrap_or("none"));
+        write!(f, "{}: {before} -> {after}", self.key)
+    }
+}
+
+impl GroupDocument {
+    /// Parses a document. An error message names the line.
+    pub fn from_toml(text: &str) -> Result<Self, String> {
+        toml::from_str(text).map_err(|error| {
+            error
+                .to_string()
+                .replace("unknown field", "unknown key")
+                .replace("missing field", "missing key")
+                .trim_end()
+                .to_owned()
+        })
+    }
+
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).unwrap_or_else(|error| error.to_string())
+    }
+
+    /// Returns the keys that have another value in `after`.
+    pub fn differences(&self, after: &Self) -> Vec<KeyDifference> {
+        let (before, after) = (self.flattened_values(), after.flattened_values());
+        let keys = before.keys().chain(after.keys()).collect_set();
+        let pairs = keys.into_iter().map(|key| KeyDifference {
+            key: key.clone(),
+            before: before.get(key).cloned(),
+            after: after.get(key).cloned(),
+        });
+        pairs.filter(|key| key.before != key.after).collect()
+    }
+
+    fn flattened_values(&self) -> BTreeMap<String, String> {
+        let root_table =
+            Table::try_from(Self { generation: None, ..self.clone() }).unwrap_or_default();
+        let entries = root_table.into_iter().flat_map(|(name, value)| match value {
+            Value::Table(table) => {
+                table.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)).collect()
+            }
+            value => vec![(name, value)],
+        });
+        entries.map(|(key, value)| (key, value.to_string())).collect_map()
+    }
+}

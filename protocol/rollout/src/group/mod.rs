@@ -1,0 +1,17 @@
+//! Groups: the servers that run one service, and the document that configures them.
+
+pub mod absence;
+mod apply;
+pub mod definition;
+mod document;
+pub(crate) mod leader;
+pub mod log_access;
+pub mod preview;
+pub mod removal;
+mod replacement;
+mod server_removal;
+pub mod state;
+pub mod suspension;
+#[cfg(test)]
+mod tests;
+mod validation;

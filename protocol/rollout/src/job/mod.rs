@@ -1,0 +1,7 @@
+//! Scheduled jobs of a group (rule Jobs of `docs/safety.md`).
+
+pub mod agent;
+mod apply;
+pub(crate) mod leader;
+mod schedule;
+pub mod state;

@@ -1,0 +1,9 @@
+//! The releases that are registered in the mesh, and which of them the servers keep.
+
+mod apply;
+pub mod build_request;
+pub mod closed_paths;
+mod leader;
+mod plain;
+pub mod prefetch;
+pub mod state;
