@@ -39,15 +39,10 @@ impl BalancerOutage {
     /// tick of the balancer.
     pub(super) fn record_bypass(&mut self, now: Instant, hosts: &[SimulatedHost]) {
         let is_missing_status = |machine: &SimulatedHost| {
-            let leader_state = machine
-                .daemon
-                .as_ref()
-                .and_then(|node| Some((node.coordinator()?.reports(), node.cluster())));
-            leader_state.is_some_and(|(reports, cluster)| {
-                is_rolling_back(cluster)
-                    && !reports
-                        .ignored_watchers(machine.local_time(now), cluster, &group())
-                        .is_empty()
+            let now = machine.local_time(now);
+            let status = machine.daemon.as_ref().and_then(|it| it.group_status(now, &group()));
+            status.is_some_and(|it| {
+                is_rolling_back(it.cluster) && !it.traffic().ignored_watchers().is_empty()
             })
         };
         if hosts.iter().any(is_missing_status) {

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
+use baton_guard::alarm::AlarmKind;
 use baton_guard::record::GuardResult;
 use baton_rollout::group::state::Group;
-use baton_rollout::health::state::AlarmKind;
 use baton_rollout::permit::state::Permit;
 use baton_rollout::rollout::state::{Rollout, RolloutPhase};
 use baton_rollout::state::ClusterState;

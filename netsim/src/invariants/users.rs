@@ -363,14 +363,13 @@ fn empties_balancer(world: &World, group: &Group) -> bool {
         && world.hosts.iter().any(could_stay)
 }
 
-/// `baton status` says "All is well" only if `HealthReports::trouble` finds none.
+/// `baton status` says "All is well" only if `GroupStatus::trouble` finds none.
 fn overlooks_errors(world: &World, _: &Group) -> bool {
     let sees_no_trouble = || {
         let machine = &world.hosts[world.leader()?];
         let (daemon, now, name) =
             (machine.daemon.as_ref()?, machine.local_time(world.now), group());
-        let (cluster, group) = (daemon.cluster(), daemon.cluster().groups().get(&name)?);
-        Some(daemon.coordinator()?.reports().trouble(now, cluster, (&name, group)).is_none())
+        Some(daemon.group_status(now, &name)?.trouble().is_none())
     };
     !requests_hang(world)
         && world.checker.users.exceeds_one_in(3, |it| it != RequestResult::Succeeded)

@@ -15,9 +15,9 @@ use baton_base::id::ReleaseId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_document::policy::cap::Cap;
+use baton_leader::voters::desired_voter_count;
 use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::member::leader::voters::desired_voter_count;
 use baton_rollout::rollout::state::RolloutPhase;
 use serde::Serialize;
 
@@ -293,15 +293,13 @@ impl<'a> ScaleRun<'a> {
     /// are appointed.
     fn is_ready(&self) -> bool {
         let Some(daemon) = self.leader_daemon() else { return false };
-        let (cluster, Some(coordinator)) = (daemon.cluster(), daemon.coordinator()) else {
-            return false;
-        };
-        let Some(group_state) = cluster.groups().get(&group()) else { return false };
         let now = self.world.hosts[self.leader].local_time(self.world.now);
+        let Some(status) = daemon.group_status(now, &group()) else { return false };
+        let cluster = status.cluster;
         let voters = cluster.voters();
         voters.voters.len() >= desired_voter_count(cluster.members().len())
             && !voters.is_joint()
-            && coordinator.reports().unavailable(now, cluster, &group(), group_state).is_empty()
+            && status.unavailable().is_empty()
     }
 
     fn is_everywhere(&self) -> bool {

@@ -3,7 +3,6 @@
 
 mod cluster_state;
 mod drain;
-mod groups;
 mod holder;
 mod last_server;
 mod maintenance;

@@ -74,6 +74,9 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of a reason or error text that a node sends to the mesh, in bytes.
 pub const REASON_BYTES_MAX: usize = 2_000;
 
+/// Maximum bytes of a service's own output in a reason, which also contains other text.
+pub const SERVICE_OUTPUT_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
+
 /// Maximum number of tasks in one release.
 pub const TASKS_MAX: usize = 16;
 

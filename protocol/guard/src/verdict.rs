@@ -1,6 +1,7 @@
 //! The answer on a deployment. The candidate is the deployment on trial, and the baseline is the
 //! one that it replaces.
 
+use baton_base::id::ReleaseId;
 use baton_base::id::{GateName, NodeId, NodeName};
 
 use crate::request_counts::RequestCount;
@@ -93,4 +94,50 @@ pub enum Evidence {
         gate: GateName,
         reason: String,
     },
+    /// Most servers fail their probe and keep their users, `node` among them.
+    Outage {
+        node: NodeId,
+    },
+    /// A release in service crashes again and again, last on `node`.
+    Crashes {
+        release: ReleaseId,
+        count: u32,
+        node: NodeId,
+        output: String,
+        is_only_server: bool,
+    },
+    /// More requests fail than before the last change.
+    ErrorRise {
+        judged: RequestCount,
+        before: RequestCount,
+        symptom: Option<Symptom>,
+    },
+    /// A large share of the requests fails, whatever came before.
+    ErrorRate {
+        judged: RequestCount,
+        /// Server whose requests were judged, if those of the whole group are tolerable.
+        counted_on: Option<NodeId>,
+        /// Server that has nearly all failures of its release.
+        only_server: Option<NodeId>,
+        symptom: Option<Symptom>,
+    },
+    /// A route of the release in service fails every request.
+    ServedRoute(BrokenRoute),
+    /// The release in service refuses all requests for a route that had always worked.
+    MissingRoute {
+        route: String,
+        count: u32,
+        status: u16,
+    },
+}
+
+impl Evidence {
+    /// Returns the only server that fails, of several with the same release.
+    pub fn only_server(&self) -> Option<NodeId> {
+        match *self {
+            Self::Crashes { node, is_only_server, .. } => is_only_server.then_some(node),
+            Self::ErrorRate { only_server, .. } => only_server,
+            _ => None,
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //! service.
 //!
 //! Start with [`state`], the replicated state, and [`log`], which applies commands to it. Then read
-//! [`permit`] and [`rollout`]. The [`leader`] proposes each step.
+//! [`permit`] and [`rollout`]. `baton_leader` and `baton_agent` connect the subjects.
 //!
 //! Each folder has one subject. Its `state` has the stored types, its `leader` decides on the
 //! leader, and its `agent` acts on the server concerned. All other modules run on every node, and
@@ -17,7 +17,6 @@ mod golden;
 pub mod group;
 pub mod health;
 pub mod job;
-pub mod leader;
 pub mod legacy_text;
 pub mod log;
 pub mod maintenance;

@@ -6,7 +6,6 @@ mod artifacts;
 pub mod documents;
 #[cfg(test)]
 mod encodings;
-pub mod leader;
 mod maintenance;
 #[cfg(test)]
 mod ownership;

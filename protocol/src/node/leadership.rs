@@ -11,11 +11,12 @@ use crate::wire::Message;
 use baton_base::id::{GroupName, NodeId, PermitId, Round, Term};
 use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
+use baton_leader::Coordinator;
 use baton_mesh::consensus::{Voter, VoterRole};
 use baton_mesh::gossip::{self, LogHead};
 use baton_mesh::membership;
+use baton_rollout::health::leader::status::GroupStatus;
 use baton_rollout::health::report::HealthReport;
-use baton_rollout::leader::{self, Coordinator};
 use baton_traffic::balancer::reading::TrafficUpdate;
 use baton_traffic::visit::VisitMessage;
 
@@ -24,6 +25,11 @@ use baton_traffic::visit::VisitMessage;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
+    /// Returns the leader's view of a group; `None` on any other node.
+    pub fn group_status(&self, now: Instant, name: &GroupName) -> Option<GroupStatus<'_>> {
+        self.coordinator.as_ref()?.reports().group(now, self.cluster(), name)
+    }
+
     pub(super) fn handle_role_change(&mut self, now: Instant, role: VoterRole) {
         self.role = role;
         let old_term = self.coordinator.as_ref().map(|coordinator| coordinator.reports().term());
@@ -115,17 +121,17 @@ impl Node {
         if coordinator.poll_timeout().is_some_and(|at| at <= now) {
             if let Some(voter) = &self.voter {
                 let progress = voter.progress();
-                let input = leader::Input::Voters(progress);
+                let input = baton_leader::Input::Voters(progress);
                 coordinator.handle(now, self.replica.cluster(), input);
             }
-            coordinator.handle(now, self.replica.cluster(), leader::Input::Timeout);
+            coordinator.handle(now, self.replica.cluster(), baton_leader::Input::Timeout);
         }
     }
 
     pub(super) fn handle_wall_clock(&mut self, now: Instant, time: UnixTime) {
         self.wall_clock = time;
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.handle(now, self.replica.cluster(), leader::Input::WallClock(time));
+            coordinator.handle(now, self.replica.cluster(), baton_leader::Input::WallClock(time));
         }
     }
 
@@ -139,7 +145,7 @@ impl Node {
 
     pub(super) fn handle_report(&mut self, now: Instant, from: NodeId, report: HealthReport) {
         if let Some(coordinator) = &mut self.coordinator {
-            let input = leader::Input::Report(from, report);
+            let input = baton_leader::Input::Report(from, report);
             coordinator.handle(now, self.replica.cluster(), input);
         }
     }

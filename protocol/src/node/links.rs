@@ -11,7 +11,6 @@ use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_mesh::trust::key::{self, SecretKey, Signature, SignaturePurpose};
-use baton_rollout::leader;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +88,7 @@ impl Node {
                 let is_member = cluster.members().contains_key(&statement.member);
                 if is_member && statement.is_authentic(self.config.mesh) {
                     let LinkStatement { member, round, unreached_members, .. } = statement;
-                    let input = leader::Input::RelayedLinks(member, round, unreached_members);
+                    let input = baton_leader::Input::RelayedLinks(member, round, unreached_members);
                     coordinator.handle(now, cluster, input);
                 }
             }

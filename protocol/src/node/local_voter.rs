@@ -8,8 +8,8 @@ use baton_base::id::{LogIndex, NodeId, VoterId};
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_leader::voters::VoterStep;
 use baton_mesh::consensus::{self, Voter, VoterRole};
-use baton_rollout::member::leader::voters::VoterStep;
 
 impl Node {
     /// Starts the voter that the log has allotted to this node, or stops a voter that the log no

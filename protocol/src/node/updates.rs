@@ -13,7 +13,6 @@ use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::swarm;
 use baton_rollout::group::state::Group;
-use baton_rollout::leader;
 use baton_rollout::log::apply::AppliedEntry;
 use baton_rollout::log::event::ClusterEvent;
 
@@ -86,7 +85,7 @@ impl Node {
         if let (Some(coordinator), Some((author, _))) = (&mut self.coordinator, applied.origin)
             && author == self.config.node
         {
-            coordinator.handle(now, self.replica.cluster(), leader::Input::Decided);
+            coordinator.handle(now, self.replica.cluster(), baton_leader::Input::Decided);
         }
     }
 
@@ -151,7 +150,7 @@ impl Node {
             self.agent.handle(now, baton_agent::Input::DesiredState(Box::new(desired)));
         }
         if let Some(coordinator) = &mut self.coordinator {
-            let input = leader::Input::Changed { members_changed: roster };
+            let input = baton_leader::Input::Changed { members_changed: roster };
             coordinator.handle(now, self.replica.cluster(), input);
         }
     }

@@ -13,12 +13,12 @@ use baton_base::level::Level;
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
+use baton_leader::Coordinator;
 use baton_mesh::consensus::{self, Voter, VoterRole};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{self, ObjectId, ReleasePart, TransferCommand, TransferEvent};
 use baton_mesh::{gossip, membership};
 use baton_rollout::health::report::HealthReport;
-use baton_rollout::leader::{self, Coordinator};
 
 impl Node {
     /// Passes every waiting output to its receiver. Returns whether there was any.
@@ -294,30 +294,30 @@ impl Node {
         while let Some(output) = self.coordinator.as_mut().and_then(Coordinator::poll_output) {
             had_output = true;
             match output {
-                leader::Output::RequestReports(round) => self.request_reports(now, round),
-                leader::Output::RequestLinks { relay, member, round } => {
+                baton_leader::Output::RequestReports(round) => self.request_reports(now, round),
+                baton_leader::Output::RequestLinks { relay, member, round } => {
                     self.send_link_message(now, relay, LinkMessage::Query(member, round));
                 }
-                leader::Output::Found(node) => {
+                baton_leader::Output::Found(node) => {
                     self.membership.handle(now, membership::Input::SeenByOthers(node));
                 }
-                leader::Output::Carry(node, release) => {
+                baton_leader::Output::Carry(node, release) => {
                     self.send_link_message(now, node, LinkMessage::Carry(release));
                 }
-                leader::Output::Propose(command) => {
+                baton_leader::Output::Propose(command) => {
                     let signed = self.sign(INTERNAL_REQUEST, LogIndex::default(), command);
                     self.append(now, signed, None);
                 }
-                leader::Output::SendTraffic(holder, permit, group, update) => {
+                baton_leader::Output::SendTraffic(holder, permit, group, update) => {
                     self.send_traffic_update(now, holder, permit, (group, update));
                 }
-                leader::Output::SharedFailure(node, group, is_shared) => {
+                baton_leader::Output::SharedFailure(node, group, is_shared) => {
                     self.send_shared_failure(now, node, group, is_shared);
                 }
-                leader::Output::Visit(node, group, visit_update) => {
+                baton_leader::Output::Visit(node, group, visit_update) => {
                     self.send_visit_update(now, node, group, visit_update);
                 }
-                leader::Output::Voters(step) => self.change_voters(now, step),
+                baton_leader::Output::Voters(step) => self.change_voters(now, step),
             }
         }
         had_output

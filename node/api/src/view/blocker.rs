@@ -43,11 +43,11 @@ pub(super) fn member_blockers(
 ) -> BTreeMap<String, MemberBlocker> {
     let cluster = local_node.cluster();
     let blocker = |node: NodeId| {
-        let reports = local_node.coordinator()?.reports();
-        if let Some(cause) = reports.describe_failed_check(now, cluster, name, node) {
+        let status = local_node.group_status(now, name)?;
+        if let Some(cause) = status.describe_failed_check(node) {
             return Some(MemberBlocker { cause, outlook: BlockerOutlook::Failing });
         }
-        let service = reports.service(now, cluster, name, node)?;
+        let service = status.service(node)?;
         let outlook = match service.condition {
             ServiceCondition::Moving { .. } => BlockerOutlook::Starting,
             ServiceCondition::Unready { .. } if !service.visit.is_unreached => {

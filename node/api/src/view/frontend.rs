@@ -64,17 +64,12 @@ impl FrontendView {
         (name, group): (&GroupName, &Group),
     ) -> Self {
         let (cluster, balancers) = (local_node.cluster(), &group.balancers);
-        // A watcher is a node that reads the state of a load balancer.
-        let unreadable_balancers =
-            local_node.coordinator().map(|it| it.reports()).into_iter().flat_map(|reports| {
-                let watchers = reports.unreadable_watchers(now, cluster, (name, group)).into_iter();
-                watchers.map(move |node| {
-                    (
-                        cluster.node_name(node),
-                        reports.describe_unreadable(now, cluster, name, node).text,
-                    )
-                })
-            });
+        let status = local_node.group_status(now, name);
+        let traffic = status.map(|it| it.traffic());
+        let unreadable_balancers = traffic.into_iter().flat_map(|traffic| {
+            let watchers = traffic.unreadable_watchers().into_iter();
+            watchers.map(move |it| (cluster.node_name(it), traffic.describe_unreadable(it).text))
+        });
         let mut certificates = Vec::new();
         for domain in group.domains() {
             let defined_balancers = group.settings.definition.iter().flat_map(|it| &it.balancers);
@@ -98,15 +93,11 @@ impl FrontendView {
                 .1
                 .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
         }
-        let service_report =
-            |node| local_node.coordinator()?.reports().service(now, cluster, name, node);
-        let site = local_node.coordinator().and_then(|leader| leader.reports().site(name, group));
+        let site = status.and_then(|it| it.site());
         let missing_proxies =
             group.members_missing_proxies().map(|node| cluster.node_name(node)).collect_set();
         let has_old_site = |node: &&NodeId| {
-            let report = local_node
-                .coordinator()
-                .and_then(|leader| leader.reports().fresh_report(now, cluster, **node));
+            let report = status.and_then(|it| it.report(**node));
             report.is_some_and(|report| report.old_sites.contains(name))
         };
         let nodes_with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
@@ -119,11 +110,12 @@ impl FrontendView {
             proxy_restart: group.proxy_restart(),
             checks_whole_servers: group
                 .counted_members()
-                .filter_map(service_report)
+                .filter_map(|node| status?.service(node))
                 .any(|it| it.is_checked_as_whole),
             unread: unreadable_balancers.collect_map(),
-            late: (local_node.coordinator().into_iter())
-                .flat_map(|leader| leader.reports().late_watchers(now, cluster, (name, group)))
+            late: traffic
+                .into_iter()
+                .flat_map(|it| it.late_watchers())
                 .map(|node| cluster.node_name(node))
                 .collect(),
             off: balancers.off.iter().map(|it| cluster.node_name(*it)).collect(),

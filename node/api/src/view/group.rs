@@ -12,14 +12,15 @@ use baton_base::id::{GateName, GroupName, NodeId};
 use baton_base::time::{Instant, UnixTime};
 use baton_document::policy::freeze::FreezeWindow;
 use baton_document::policy::{OnFailure, Policy, RolloutStrategy};
+use baton_guard::alarm::AlarmKind;
+use baton_guard::alarm::cause::AlarmCause;
 use baton_problem::fix;
 use baton_problem::fix::Fix;
 use baton_protocol::node::Node;
 use baton_release::origin::Origin;
 use baton_rollout::group::state::{Group, MemberState};
-use baton_rollout::health::leader::user_impact::Trouble;
+use baton_rollout::health::leader::status::Trouble;
 use baton_rollout::health::report::ServiceCondition;
-use baton_rollout::health::state::{AlarmCause, AlarmKind};
 use baton_rollout::settings::state::{Inconsistency, SuspensionKind};
 use serde::{Deserialize, Serialize};
 
@@ -249,8 +250,8 @@ pub(super) fn is_quarantined(group: &Group, node: NodeId) -> bool {
 
 pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
     let cluster = local_node.cluster();
-    let reports = local_node.coordinator().map(|coordinator| coordinator.reports());
     let view = |(group_name, group): (&GroupName, &Group)| {
+        let status = local_node.group_status(now, group_name);
         let (limit, counted_members) = (group.planned_limit(), group.counted_members().count());
         let stable_release = group.stable.and_then(|release| cluster.releases().get(&release));
         let is_plain = stable_release.is_some_and(|release| release.header.source_kind.is_plain());
@@ -262,7 +263,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         });
         let outdated = outdated.collect_set(); // by name, as people expect
         let switched_off = group.members.keys().filter_map(|node| {
-            let service = reports?.service(now, cluster, group_name, *node)?;
+            let service = status?.service(*node)?;
             let ServiceCondition::SwitchedOff { reason } = &service.condition else { return None };
             Some((cluster.node_name(*node), format!("{} is {reason}", cluster.node_name(*node))))
         });
@@ -273,42 +274,32 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         });
         let alarms = alarms.collect_map();
         let failed_workers = group.members.keys().filter_map(|node| {
-            let reason =
-                reports?.service(now, cluster, group_name, *node)?.worker_failure.as_ref()?;
+            let reason = status?.service(*node)?.worker_failure.as_ref()?;
             Some((cluster.node_name(*node), reason.lines().next()?.to_owned()))
         });
         let worker_failures = failed_workers.collect_map();
-        let balancer_entries = reports.into_iter().flat_map(|reports| {
-            group.watchers.iter().flat_map(move |watcher| {
-                reports.balancer_entries(now, cluster, (group_name, group), *watcher)
-            })
-        });
-        let settling = balancer_entries
-            .filter_map(|(id, server, service)| {
+        let settling = (status.into_iter().flat_map(|it| it.all_balancer_entries()))
+            .filter_map(|entry| {
                 let is_settling = matches!(
-                    service?.0.condition,
+                    entry.service?.condition,
                     ServiceCondition::Settling | ServiceCondition::Unseen
                 );
-                (server.gets_requests && is_settling).then_some(id.node)
+                (entry.server.gets_requests && is_settling).then_some(entry.id.node)
             })
             .collect_set();
         let foreign_ports = group.members.keys().filter_map(|node| {
-            let warning =
-                reports?.service(now, cluster, group_name, *node)?.foreign_port.clone()?;
+            let warning = status?.service(*node)?.foreign_port.clone()?;
             Some((cluster.node_name(*node), warning))
         });
         let partly_unadopted_members = group.members.keys().filter(|node| {
-            reports
-                .and_then(|health_reports| health_reports.service(now, cluster, group_name, **node))
+            status
+                .and_then(|status| status.service(**node))
                 .is_some_and(|it| it.is_unadopt_interrupted)
         });
-        let unavailable = reports.map(|health_reports| {
-            let unavailable_nodes = health_reports
-                .unavailable(now, cluster, group_name, group)
-                .into_iter()
-                .filter(|node| !health_reports.is_in_use(now, cluster, (group_name, group), *node));
-            let reason =
-                |node| health_reports.unavailability_reason(now, cluster, group_name, node);
+        let unavailable = status.map(|status| {
+            let unavailable_nodes =
+                status.unavailable().into_iter().filter(|node| !status.is_in_use(*node));
+            let reason = |node| status.unavailability_reason(node);
             unavailable_nodes.map(|node| (cluster.node_name(node), reason(node))).collect_map()
         });
         let mut other_versions = BTreeMap::new();
@@ -318,8 +309,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             }
         }
         let failed_transfers = group.members.keys().filter_map(|node| {
-            let (report, release) =
-                (reports?.fresh_report(now, cluster, *node)?, group.active_rollout()?.target()?);
+            let (report, release) = (status?.report(*node)?, group.active_rollout()?.target()?);
             let reason =
                 report.fetch_errors.get(&release).filter(|_| !report.staged.contains(&release))?;
             Some(format!(
@@ -330,21 +320,20 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         });
         let states = group.members.keys().filter_map(|node| {
             let state = service_state(local_node, now, (group_name, group), *node);
-            (reports.is_some() && state != ServiceState::Serving)
+            (status.is_some() && state != ServiceState::Serving)
                 .then(|| (cluster.node_name(*node), state))
         });
         let wall_time = UnixTime(unix_time().as_secs());
         let jobs = group_jobs(cluster, (group_name, group), wall_time);
-        let are_requests_counted = reports.is_none_or(|health_reports| {
-            health_reports.requests(group_name).is_some()
-                || health_reports.read_problem(now, cluster, group_name, group).is_some()
+        let are_requests_counted = status.is_none_or(|status| {
+            status.requests().is_some() || status.traffic().read_problem().is_some()
         });
         let orphaned_permits = cluster.permits_in(group_name).filter(|permit| {
             cluster.removed().contains_key(&permit.node)
                 && cluster.disrupted(group_name, group).contains(&permit.node)
         });
         let overrides = group.members.keys().filter_map(|node| {
-            let names = &reports?.service(now, cluster, group_name, *node)?.settings.overrides;
+            let names = &status?.service(*node)?.settings.overrides;
             (!names.is_empty()).then(|| (cluster.node_name(*node), names.clone()))
         });
         let members_without_secrets =
@@ -352,12 +341,8 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         GroupView {
             states: states.collect_map(),
             suspensions: suspension::suspensions(group),
-            lags: reports
-                .map(|reports| suspension::lags(now, cluster, reports, (group_name, group)))
-                .unwrap_or_default(),
-            once: reports.and_then(|reports| {
-                suspension::once_workers(now, cluster, reports, (group_name, group))
-            }),
+            lags: status.map(suspension::lags).unwrap_or_default(),
+            once: status.and_then(suspension::once_workers),
             obstacles: member_blockers(local_node, now, (group_name, group)),
             settings: SettingsView::from_group(cluster, group),
             overrides: overrides.collect_map(),
@@ -369,27 +354,19 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             alarm_details: alarms,
             traffic: traffic::recent_traffic(local_node, now, (group_name, group)),
             is_plain,
-            blind_spot: reports
-                .and_then(|health_reports| {
-                    health_reports.uncounted_reason(now, cluster, (group_name, group))
-                })
+            blind_spot: status
+                .and_then(|status| status.uncounted_reason())
                 .or_else(|| traffic::blind_spot(group, are_requests_counted).map(str::to_owned))
                 .filter(|_| counted_members > 0 && !is_plain && !is_awaiting_files),
             foreign_ports: foreign_ports.collect_map(),
-            trouble: reports.and_then(|health_reports| {
-                health_reports.trouble(now, cluster, (group_name, group))
-            }),
+            trouble: status.and_then(|status| status.trouble()),
             half_given_back: partly_unadopted_members
                 .map(|node| cluster.node_name(*node))
                 .collect(),
-            has_http_check: reports.is_some_and(|health_reports| {
-                health_reports.has_http_check(now, cluster, group_name)
-            }),
-            stale: reports
+            has_http_check: status.is_some_and(|status| status.traffic().has_http_check()),
+            stale: status
                 .into_iter()
-                .flat_map(|health_reports| {
-                    health_reports.stale_members(now, cluster, (group_name, group))
-                })
+                .flat_map(|status| status.stale_members())
                 .map(|node| cluster.node_name(node))
                 .collect(),
             orphaned_permits: orphaned_permits
@@ -429,8 +406,8 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 .map(|unavailable_members| counted_members - unavailable_members.len()),
             unavailable: unavailable.unwrap_or_default(),
             kept_in: {
-                let outage = reports
-                    .and_then(|reports| reports.outage(group_name))
+                let outage = status
+                    .and_then(|status| status.outage())
                     .filter(|outage| outage.is_last_resort);
                 outage
                     .iter()

@@ -5,9 +5,10 @@ use core::fmt;
 
 use baton_base::id::{MaintenanceId, NodeId};
 use baton_base::time::Instant;
+use baton_leader::Coordinator;
 use baton_protocol::node::Node;
+use baton_rollout::health::leader::status::GroupStatus;
 use baton_rollout::health::report::{ServiceCondition, ServiceReport};
-use baton_rollout::leader::Coordinator;
 use baton_rollout::legacy_text::describe_left_open;
 use baton_rollout::maintenance::leader::judge;
 use baton_rollout::maintenance::state::{Maintenance, MaintenanceKind, WorkState};
@@ -199,16 +200,11 @@ fn describe_unready_services(
     if reports.fresh_report(now, cluster, node).is_none() {
         return Some(format!("{} is silent", cluster.node_name(node)));
     }
-    let groups = cluster.groups().iter().filter(|(_, group)| group.counts(node));
     let unready_groups =
-        groups.filter(|(group, _)| !reports.is_available(now, cluster, group, node));
-    let describe = |(group, _)| {
-        let service = reports.service(now, cluster, group, node).map(|service| &service.condition);
-        let exclusion = reports.describe_exclusion(now, cluster, group, node);
-        let exclusion = exclusion.filter(|_| service.is_some_and(ServiceCondition::is_available));
-        let reason =
-            exclusion.unwrap_or_else(|| reports.describe_service(now, cluster, group, node));
-        format!("{group}: {reason}")
+        reports.groups(now, cluster).filter(|it| it.group.counts(node) && !it.is_available(node));
+    let describe = |status: GroupStatus<'_>| {
+        let exclusion = status.traffic().describe_exclusion(node).filter(|_| status.is_ready(node));
+        format!("{}: {}", status.name, exclusion.unwrap_or_else(|| status.describe_service(node)))
     };
     let descriptions: Vec<_> = unready_groups.map(describe).collect();
     (!descriptions.is_empty()).then(|| descriptions.join("; "))

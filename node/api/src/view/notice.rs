@@ -2,7 +2,7 @@
 //! rules that produce them are in `monitor/rules/`.
 
 use baton_mesh::diagnosis::TargetState;
-use baton_rollout::health::leader::user_impact::Trouble;
+use baton_rollout::health::leader::status::Trouble;
 use serde::{Deserialize, Serialize};
 
 use super::{MeshStatus, list_names};

@@ -169,12 +169,10 @@ fn service_view(
     node: NodeId,
 ) -> Option<ServiceView> {
     let (cluster, member) = (local_node.cluster(), group.members.get(&node)?);
-    let reports = local_node.coordinator().map(|leader| leader.reports());
+    let status = local_node.group_status(now, name);
     let state = service_state(local_node, now, (name, group), node);
     let has_reason = !matches!(state, ServiceState::Serving | ServiceState::Silent);
-    let detail = reports
-        .filter(|_| has_reason)
-        .map(|health_reports| health_reports.unavailability_reason(now, cluster, name, node));
+    let detail = status.filter(|_| has_reason).map(|status| status.unavailability_reason(node));
     let fetched_percent = |report: &HealthReport| {
         let is_for_group_service = |release| {
             let registered_release = cluster.releases().get(release);
@@ -191,13 +189,11 @@ fn service_view(
         version: super::rollout::served_version(
             cluster,
             member,
-            reports.and_then(|reports| reports.service(now, cluster, name, node)),
+            status.and_then(|status| status.service(node)),
         ),
         state,
         detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
-        fetched_percent: reports
-            .and_then(|it| it.fresh_report(now, cluster, node))
-            .and_then(fetched_percent),
+        fetched_percent: status.and_then(|it| it.report(node)).and_then(fetched_percent),
     })
 }
 
@@ -208,7 +204,7 @@ pub(super) fn service_state(
     node: NodeId,
 ) -> ServiceState {
     let cluster = local_node.cluster();
-    let reports = local_node.coordinator().map(|leader| leader.reports());
+    let status = local_node.group_status(now, name);
     let purpose = cluster.permit_in(name, node).map(|permit| &permit.purpose);
     if group.members.get(&node).is_some_and(|it| it.state == MemberState::Quarantined) {
         return ServiceState::Quarantined;
@@ -216,8 +212,8 @@ pub(super) fn service_state(
     if matches!(purpose, Some(PermitPurpose::Maintenance(_))) {
         return ServiceState::Maintenance;
     }
-    let Some(reports) = reports else { return ServiceState::Unknown };
-    let Some(report) = reports.fresh_report(now, cluster, node) else {
+    let Some(status) = status else { return ServiceState::Unknown };
+    let Some(report) = status.report(node) else {
         return ServiceState::Silent;
     };
     if matches!(purpose, Some(PermitPurpose::Rollout(step)) if step.group == *name) {
@@ -229,7 +225,7 @@ pub(super) fn service_state(
         Some(ServiceCondition::Available) if service.is_some_and(|it| it.release.is_none()) => {
             ServiceState::Empty
         }
-        _ if reports.is_in_use(now, cluster, (name, group), node) => ServiceState::Serving,
+        _ if status.is_in_use(node) => ServiceState::Serving,
         Some(
             ServiceCondition::Settling | ServiceCondition::Unseen | ServiceCondition::Moving { .. },
         ) => ServiceState::Starting,

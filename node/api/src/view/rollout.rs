@@ -563,13 +563,13 @@ pub fn rollout_summary(
             .map(|node| cluster.node_name(*node))
             .collect(),
         passed_over: local_node
-            .coordinator()
+            .group_status(now, name)
             .filter(|_| is_last)
             .into_iter()
-            .flat_map(|leader| leader.reports().ignored_watchers(now, cluster, name))
+            .flat_map(|it| it.traffic().ignored_watchers())
             .map(|node| cluster.node_name(node))
             .collect(),
-        error_guard: traffic::error_guard(local_node, group, rollout),
+        error_guard: traffic::error_guard(local_node, now, group, rollout),
         control: cluster
             .permits()
             .values()

@@ -8,13 +8,10 @@ use std::collections::BTreeMap;
 use crate::fix::Fix;
 use crate::shell::suggest;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::GroupName;
-use baton_base::time::Instant;
 use baton_rollout::group::state::Group;
-use baton_rollout::health::leader::reports::HealthReports;
+use baton_rollout::health::leader::status::GroupStatus;
 use baton_rollout::settings::state::SuspensionKind;
-use baton_rollout::state::ClusterState;
-use baton_rollout::worker::leader::{Placement, SingletonPlanner};
+use baton_rollout::worker::leader::Placement;
 use baton_traffic::site::closure::SiteClosure;
 use serde::{Deserialize, Serialize};
 
@@ -119,23 +116,17 @@ pub(super) fn suspensions(group: &Group) -> BTreeMap<SuspensionKind, SuspensionV
 }
 
 pub(super) fn once_workers(
-    now: Instant,
-    cluster: &ClusterState,
-    reports: &HealthReports,
-    group: (&GroupName, &Group),
+    status @ GroupStatus { cluster, group, .. }: GroupStatus<'_>,
 ) -> Option<OnceWorkersView> {
-    let placement = SingletonPlanner::new(now, cluster, reports, group).placement()?;
+    let placement = status.singleton_placement()?;
     Some(OnceWorkersView {
-        server: group.1.settings.singleton_lease.map(|seat| cluster.node_name(seat.node)),
+        server: group.settings.singleton_lease.map(|seat| cluster.node_name(seat.node)),
         placement,
     })
 }
 
 pub(super) fn lags(
-    now: Instant,
-    cluster: &ClusterState,
-    reports: &HealthReports,
-    (name, group): (&GroupName, &Group),
+    status @ GroupStatus { cluster, name, group, .. }: GroupStatus<'_>,
 ) -> BTreeMap<MaintenanceLag, Vec<String>> {
     let current_maintenance = group.maintenance().map(|suspension| suspension.id);
     let mut lagging_nodes = Vec::new();
@@ -146,8 +137,9 @@ pub(super) fn lags(
         .copied()
         .chain(group.settings.singleton_lease.map(|seat| seat.node))
     {
-        let Some(report) = reports.fresh_report(now, cluster, node) else {
-            let was_closed = reports
+        let Some(report) = status.report(node) else {
+            let was_closed = status
+                .reports
                 .last_report(node)
                 .is_some_and(|report| report.site_closures.contains_key(name));
             lagging_nodes.extend(

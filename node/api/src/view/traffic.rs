@@ -14,8 +14,8 @@ use baton_guard::requests::history::{RequestHistory, second};
 use baton_guard::requests::symptom::Symptom;
 use baton_protocol::node::Node;
 use baton_rollout::group::state::Group;
-use baton_rollout::health::leader::reports::HealthReports;
-use baton_rollout::health::leader::user_impact::responding_deployment;
+use baton_rollout::health::leader::requests::BalancerEntry;
+use baton_rollout::health::leader::status::GroupStatus;
 use baton_rollout::rollout::state::{Rollout, RolloutPhase, RouteCoverage};
 use baton_rollout::state::ClusterState;
 use baton_traffic::balancer::reading::Weighting;
@@ -100,15 +100,14 @@ pub(super) fn recent_traffic(
     now: Instant,
     (name, group): NamedGroup<'_>,
 ) -> Vec<VersionTraffic> {
-    let Some(reports) = node.coordinator().map(|it| it.reports()) else { return Vec::new() };
+    let Some(status) = node.group_status(now, name) else { return Vec::new() };
     let start_second = second(now).saturating_sub(RECENT_WINDOW_SECONDS);
-    let totals = reports.requests(name).into_iter().flat_map(|it| it.totals(start_second));
+    let totals = status.requests().into_iter().flat_map(|it| it.totals(start_second));
     let counts = totals
         .filter(|(_, count)| count.total() + count.details.unanswered > 0)
         .map(|((_, deployment), count)| (deployment, vec![count]));
     let trial = group.rollouts.last().filter(|it| it.phase != RolloutPhase::Done);
-    let versions = traffic_by_version((node.cluster(), reports), now, (name, group), trial, counts)
-        .into_iter();
+    let versions = traffic_by_version(status, trial, counts).into_iter();
     versions.map(|traffic| VersionTraffic { steps: Vec::new(), ..traffic }).collect()
 }
 
@@ -119,21 +118,19 @@ pub(super) fn last_rollout_traffic(
     now: Instant,
     (name, group): NamedGroup<'_>,
 ) -> Option<RolloutTraffic> {
-    let reports = node.coordinator()?.reports();
-    let timeline = match reports.requests(name) {
+    let status = node.group_status(now, name)?;
+    let timeline = match status.requests() {
         Some(history) => Some(&history.timeline).filter(|it| it.rollout == group.last_rollout())?,
         None => &Default::default(),
     };
     let (trial, counts) = (group.rollouts.last(), timeline.deployments.clone());
-    let versions = traffic_by_version((node.cluster(), reports), now, (name, group), trial, counts);
+    let versions = traffic_by_version(status, trial, counts);
     Some(RolloutTraffic { step_seconds: timeline.step_seconds, versions })
 }
 
 /// Sums the requests of each release. If `trial` changes only settings, its candidate stands apart.
 fn traffic_by_version(
-    (cluster, reports): (&ClusterState, &HealthReports),
-    now: Instant,
-    (name, group): NamedGroup<'_>,
+    status @ GroupStatus { cluster, group, .. }: GroupStatus<'_>,
     trial: Option<&Rollout>,
     requests: impl IntoIterator<Item = (Deployment, Vec<RequestCount>)>,
 ) -> Vec<VersionTraffic> {
@@ -146,17 +143,14 @@ fn traffic_by_version(
         sums.iter_mut().zip(steps).for_each(|(sum, step)| *sum += step);
     }
     let mut weights: BTreeMap<_, u64> = BTreeMap::new();
-    let servers = group
-        .watchers
-        .iter()
-        .flat_map(|watcher| reports.balancer_entries(now, cluster, (name, group), *watcher));
-    for (id, server, service) in servers.filter(|(_, server, _)| server.gets_requests) {
+    for BalancerEntry { server, deployment, .. } in
+        status.all_balancer_entries().filter(|it| it.server.gets_requests)
+    {
         let weight = match server.weighting {
             Weighting::Exact(weight) => weight.0.into(),
             Weighting::Scaled { configured } => configured,
             Weighting::Ignored { .. } => Weight::FULL.0.into(),
         };
-        let deployment = service.and_then(|it| responding_deployment(group, it, id.slot, server));
         *weights.entry(deployment.map(row_of)).or_default() += u64::from(weight);
     }
     let total_weight: u64 = weights.values().sum();
@@ -172,7 +166,7 @@ fn traffic_by_version(
             version: cluster.version_of(release) + suffix,
             weight_percent: (100 * weights.get(&Some(row)).unwrap_or(&0) + total_weight / 2)
                 .checked_div(total_weight),
-            requests: reports.requests(name).map(|_| steps.iter().copied().sum()),
+            requests: status.requests().map(|_| steps.iter().copied().sum()),
             restarts: group
                 .health
                 .crashes_of(release, rollout_start_index)
@@ -200,14 +194,19 @@ pub(super) fn blind_spot(group: &Group, are_requests_counted: bool) -> Option<&'
 }
 
 /// Returns the error guard's verdict on a rollout. `None` for a restart or a rollback.
-pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
+pub(super) fn error_guard(
+    node: &Node,
+    now: Instant,
+    group: &Group,
+    rollout: &Rollout,
+) -> Option<ErrorGuardView> {
     // The replicated log has the counts as of the last decision. The leader replaces them with its
     // newer ones.
     let (cluster, mut record) = (node.cluster(), rollout.observations.error_record);
-    if let Some(reports) = node.coordinator().map(|it| it.reports())
-        && let Some(RequestHistory { timeline, .. }) = reports.requests(&rollout.group)
+    if let Some(status) = node.group_status(now, &rollout.group)
+        && let Some(RequestHistory { timeline, .. }) = status.requests()
         && timeline.rollout == Some(rollout.id)
-        && let Some((record, baseline)) = record.as_mut().zip(reports.baseline(group, rollout))
+        && let Some((record, baseline)) = record.as_mut().zip(status.baseline(rollout))
         && let requests = timeline.total(group.candidate(rollout))
         && requests.total() >= record.release.total()
     {

@@ -1,6 +1,6 @@
 //! Rules for groups, based on the leader's current view.
 
-use baton_rollout::health::state::AlarmKind;
+use baton_guard::alarm::AlarmKind;
 use baton_rollout::worker::leader::Placement;
 
 use super::{Observations, balancer, servers};

@@ -13,7 +13,7 @@ use baton_base::mutant::Mutant;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_base::{mutant, text};
-use baton_rollout::health::report::FailureExtent;
+use baton_guard::probes::FailureExtent;
 use baton_rollout::health::state::{CrashReport, SHARED_FAILURE_TIMEOUT};
 use baton_rollout::maintenance::agent::ServiceUsage;
 use baton_rollout::rollout::blue_green::Standby;

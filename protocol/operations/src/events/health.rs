@@ -2,8 +2,9 @@
 
 use super::event::{EventKind, MonitorEvent};
 use baton_base::id::{GroupName, LogIndex};
+use baton_guard::alarm::AlarmKind;
 use baton_rollout::group::state::Group;
-use baton_rollout::health::state::{AlarmKind, Crash};
+use baton_rollout::health::state::Crash;
 use baton_rollout::state::ClusterState;
 
 /// Returns the events that the log has recorded after the entry `last_seen_index`.

@@ -1,7 +1,6 @@
 //! Tests of the events that an observer detects.
 
 mod certificates;
-mod jobs;
 
 use core::time::Duration;
 

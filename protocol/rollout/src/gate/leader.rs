@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::state::GateReading;
 use crate::health::leader::reports::HealthReports;
+use crate::health::leader::status::GroupStatus;
 use crate::member::state::Member;
 use crate::state::ClusterState;
 use baton_base::id::{GateName, GroupName, NodeId, NodeName};
@@ -36,8 +37,8 @@ impl HealthReports {
         let group = cluster.groups().get(name).filter(|group| group.stable.is_some());
         if let Some(mut group) = group.filter(|it| it.is_watched() || !has_balancers).cloned() {
             group.policy = policy;
-            blockers
-                .extend(self.traffic_share_blocker(now, cluster, name, &group).map(|it| it.text));
+            let status = GroupStatus { now, cluster, reports: self, name, group: &group };
+            blockers.extend(status.traffic_share_blocker().map(|it| it.text));
         }
         blockers
     }

@@ -1,25 +1,30 @@
 //! The advice that comes with an alarm. It follows from the alarm's cause.
 
-use super::state::{Alarm, AlarmCause, AlarmKind};
+use super::state::Alarm;
 use crate::group::state::Group;
 use crate::rollout::state::{Rollout, RolloutPhase};
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_base::text;
+use baton_guard::alarm::AlarmKind;
+use baton_guard::alarm::cause::AlarmCause;
 use baton_problem::fix::Fix;
 use baton_problem::fix::log_hint;
 
 /// Maximum length of the list of task names in a message.
 const NAMES_BYTES_MAX: usize = 300;
 
+impl Rollout {
+    /// Whether it replaces the release or the settings.
+    pub fn is_change(&self) -> bool {
+        self.previous.is_some() && (!self.is_restart || self.is_settings_only())
+    }
+}
+
 impl Group {
     /// Returns the last completed rollout that has replaced the release or the settings.
     pub fn last_change(&self) -> Option<&Rollout> {
-        self.rollouts.iter().rfind(|rollout| {
-            rollout.phase == RolloutPhase::Done
-                && rollout.previous.is_some()
-                && (!rollout.is_restart || rollout.is_settings_only())
-        })
+        self.rollouts.iter().rfind(|it| it.phase == RolloutPhase::Done && it.is_change())
     }
 }
 

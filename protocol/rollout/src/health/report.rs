@@ -21,6 +21,7 @@ use baton_base::id::{
 };
 use baton_base::slot::Slot;
 use baton_guard::Deployment;
+use baton_guard::probes::FailureExtent;
 use baton_traffic::balancer::config_warning::BalancerConfigWarning;
 use baton_traffic::balancer::reading::{BalancerReading, BalancerStatus};
 use baton_traffic::site::closure::ClosureReport;
@@ -252,15 +253,6 @@ pub struct FilesReport {
 /// them.
 pub const NOTES_MAX: usize = 6;
 
-/// How badly a service fails its probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FailureExtent {
-    /// The process was ready and still accepts connections, so it may serve some pages.
-    Partly,
-    /// The process has never got ready, refuses connections, or is gone.
-    Wholly,
-}
-
 impl ServiceReport {
     /// Returns the deployment of the main instance.
     pub fn deployment(&self, group: &Group) -> Option<Deployment> {
@@ -369,6 +361,10 @@ pub enum ServiceCondition {
 }
 
 impl ServiceCondition {
+    pub fn passes_probe(&self) -> bool {
+        matches!(self, Self::Available | Self::Settling | Self::AwaitsBalancer)
+    }
+
     /// Returns a `Moving` condition after a drain that left `left_open` connections open. The
     /// number is part of the text, because every released daemon must be able to read the report.
     pub fn moving(step: &str, left_open: u32) -> Self {

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use baton_base::codec::Field;
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, ReleaseId};
 use baton_base::time::UnixTime;
+use baton_guard::alarm::AlarmKind;
+use baton_guard::alarm::cause::AlarmCause;
 
 /// How long a failing service waits to hear from the leader whether the failure is shared. The
 /// other servers probe once a second by default, and report at once.
@@ -20,8 +22,6 @@ pub const SHARED_FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const CRASHES_MAX: usize = 32;
 /// How long a crash counts toward a crash loop.
 pub const CRASH_LOOP_WINDOW_SECS: u64 = 600;
-/// How long after the end of a rollout a rise in errors is attributed to that rollout.
-pub const BLAME_WINDOW_SECS: u64 = 1_800;
 
 /// Recorded health of a group's service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,21 +33,6 @@ pub struct GroupHealth {
     /// Number of crashes that each daemon had reported when they were last recorded.
     #[serde(rename = "recorded")]
     pub(crate) recorded_crash_counts: BTreeMap<NodeId, (Incarnation, u32)>,
-}
-
-/// Kind of trouble that the users of a service have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum AlarmKind {
-    /// Most servers fail their probe, and stay in the balancer.
-    SharedFailure,
-    /// The service crashes again and again.
-    CrashLoop,
-    /// Clearly more requests fail than before the last rollout.
-    ErrorRise,
-    /// A large share of the requests fails, in the group or on one server.
-    ManyErrors,
 }
 
 /// An active alarm.
@@ -63,19 +48,6 @@ pub struct Alarm {
     /// `None` below level 7.
     #[serde(with = "Field::<7>")]
     pub cause: Option<AlarmCause>,
-}
-
-/// What the evidence says about the cause of an alarm. The advice follows from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AlarmCause {
-    /// The other servers do well with the same release.
-    OneServer(NodeId),
-    /// No other release is known to do better.
-    AllReleases,
-    /// The last change of the release or the settings. What it has replaced did well.
-    Deployment,
-    /// A task has run that the release does not expect. Holds the release that has done well since.
-    Task(Option<ReleaseId>),
 }
 
 /// Crashes of one server's service since the previous record.

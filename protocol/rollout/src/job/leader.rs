@@ -40,7 +40,7 @@ const UNOBSERVED_REASON: &str = "the mesh had no quorum at that time, or its clo
 
 /// The leader's state about jobs that is not in the log.
 #[derive(Debug, Default)]
-pub(crate) struct JobScheduler {
+pub struct JobScheduler {
     /// Open runs, each with the time of its last change.
     open_runs: BTreeMap<RunId, (OpenRun, Instant)>,
     /// Runs that are due and cannot be assigned, with the cause.
@@ -60,7 +60,7 @@ struct GroupPoll<'a> {
 
 impl JobScheduler {
     /// Returns the commands that are due when the wall clock shows `wall`.
-    pub(crate) fn poll(
+    pub fn poll(
         &mut self,
         (now, wall): (Instant, UnixTime),
         cluster: &ClusterState,

@@ -2,6 +2,6 @@
 
 pub mod agent;
 mod apply;
-pub(crate) mod leader;
+pub mod leader;
 mod schedule;
 pub mod state;

@@ -8,33 +8,13 @@
 use super::state::{Maintenance, WorkState};
 use crate::group::state::Group;
 use crate::health::leader::reports::{HealthReports, unreachable_voters};
-use crate::leader::{Coordinator, Output};
-use crate::log::command::{ClusterCommand, MaintenanceGrant};
+use crate::health::leader::status::GroupStatus;
+use crate::log::command::MaintenanceGrant;
 use crate::permit::state::{Permit, has_room};
 use crate::state::ClusterState;
-use crate::worker::leader::SingletonPlanner;
-use baton_base::id::{GroupName, NodeId};
+use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_problem::fix::Fix;
-
-impl Coordinator {
-    /// Proposes a permit for the oldest request that fits the caps, and returns whether there is
-    /// one. The next request is judged when this permit is in the log.
-    pub(crate) fn grant_maintenance(&mut self, now: Instant, cluster: &ClusterState) -> bool {
-        if self.maintenance_proposed_at.is_some() {
-            return false;
-        }
-        let mut requests: Vec<_> = cluster.waiting_maintenance().iter().collect();
-        requests.sort_by_key(|(_, request)| request.id);
-        let judge = |(node, request): (&NodeId, &Maintenance)| {
-            judge(now, cluster, &self.reports, *node, request).ok()
-        };
-        let Some(grant) = requests.into_iter().find_map(judge) else { return false };
-        self.maintenance_proposed_at = Some(now);
-        self.outputs.push_back(Output::Propose(ClusterCommand::GrantMaintenance(grant)));
-        true
-    }
-}
 
 /// Returns the grant for a maintenance request.
 ///
@@ -74,17 +54,19 @@ pub fn judge(
         unavailable: std::collections::BTreeMap::new(),
         unreachable_voters: unreachable_voters(now, cluster, reports),
     };
-    for (name, group) in cluster.groups().iter().filter(|(_, group)| group.counts(node)) {
+    for status @ GroupStatus { name, group, .. } in
+        reports.groups(now, cluster).filter(|it| it.group.counts(node))
+    {
         let limit = group.maintenance_limit().map_err(|error| format!("{name}: {error}"))?;
-        if !reports.ignored_watchers(now, cluster, name).is_empty() {
+        if !status.traffic().ignored_watchers().is_empty() {
             return Err(format!("{name} goes back, and one of its balancers cannot be read"));
         }
-        let unavailable = reports.unavailable(now, cluster, name, group);
+        let unavailable = status.unavailable();
         let mut out_of_service = cluster.disrupted(name, group);
         out_of_service.extend(&unavailable);
         if !has_room(limit, &out_of_service, node) {
             let other_servers = out_of_service.into_iter().filter(|it| *it != node);
-            let absences = describe_absences(now, cluster, reports, name, other_servers);
+            let absences = describe_absences(status, other_servers);
             return Err(format!("{limit} of {name} may be out of service at once, and {absences}"));
         }
         if let Some(zone) = cluster.emptied_zone(
@@ -114,9 +96,9 @@ pub fn judge(
             others.join(", ")
         ));
     }
-    let must_hand_over_workers =
-        |group| SingletonPlanner::new(now, cluster, reports, group).must_hand_over(node);
-    if cluster.permit_of(node).is_none() && cluster.groups().iter().any(must_hand_over_workers) {
+    if cluster.permit_of(node).is_none()
+        && reports.groups(now, cluster).any(|it| it.must_hand_over_lease(node))
+    {
         return Err(format!("{} first hands over its workers with once", cluster.node_name(node)));
     }
     Ok(grant)
@@ -125,12 +107,10 @@ pub fn judge(
 /// Describes the servers that use up a cap. Several servers whose maintenance has not failed are
 /// counted instead of named.
 fn describe_absences(
-    now: Instant,
-    cluster: &ClusterState,
-    reports: &HealthReports,
-    group: &GroupName,
+    status: GroupStatus<'_>,
     out_of_service: impl Iterator<Item = NodeId>,
 ) -> String {
+    let cluster = status.cluster;
     let is_in_normal_maintenance = |node: &NodeId| {
         let maintenance = cluster.permit_of(*node).and_then(Permit::maintenance);
         maintenance
@@ -144,30 +124,21 @@ fn describe_absences(
     let count = (!nodes_to_count.is_empty())
         .then(|| format!("{} are in maintenance: {}", nodes_to_count.len(), Fix::status()));
     Vec::from_iter(
-        nodes_to_name
-            .into_iter()
-            .map(|node| describe_absence(now, cluster, reports, group, node))
-            .chain(count),
+        nodes_to_name.into_iter().map(|node| describe_absence(status, node)).chain(count),
     )
     .join("; ")
 }
 
 /// Describes why `node` is out of service in a group.
-fn describe_absence(
-    now: Instant,
-    cluster: &ClusterState,
-    reports: &HealthReports,
-    group: &GroupName,
-    node: NodeId,
-) -> String {
-    let (name, state) =
-        (cluster.node_name(node), reports.describe_unavailability(now, cluster, group, node));
+fn describe_absence(status: GroupStatus<'_>, node: NodeId) -> String {
+    let GroupStatus { cluster, name: group, .. } = status;
+    let (name, state) = (cluster.node_name(node), status.describe_unavailability(node));
     if let Some(task) = cluster.permit_in(group, node).and_then(Permit::task) {
         return format!("{name} runs the task {} of {}", task.name, task.group);
     }
     match cluster.permit_in(group, node).filter(|permit| permit.step().is_some()) {
         Some(permit) => format!("{name} holds permit {} ({state})", permit.id),
-        None => match reports.balancer_problem(now, cluster, group, node) {
+        None => match status.balancer_problem(node) {
             Some(problem) => format!("{name} is {state}, but {problem}"),
             None => format!("{name} is {state}"),
         },

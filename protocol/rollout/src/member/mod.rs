@@ -3,6 +3,5 @@
 mod apply;
 pub mod departure;
 mod join_token;
-pub mod leader;
 pub mod state;
 mod takeover;

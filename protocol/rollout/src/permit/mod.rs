@@ -7,7 +7,6 @@ pub mod agent;
 mod apply;
 pub mod cap;
 pub mod journal;
-pub mod leader;
 pub mod state;
 pub mod timing;
 mod zones;

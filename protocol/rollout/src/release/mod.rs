@@ -3,7 +3,6 @@
 mod apply;
 pub mod build_request;
 pub mod closed_paths;
-mod leader;
 mod plain;
 pub mod prefetch;
 pub mod state;

@@ -9,12 +9,12 @@
 
 use super::state::{Rollout, RolloutObservations, RolloutPhase};
 use crate::group::state::Group;
-use crate::health::state::AlarmKind;
 use crate::state::ClusterState;
 use crate::task::state::{RolloutTask, TaskOutcome};
 use baton_base::id::{LogIndex, ReleaseId};
 use baton_base::mutant;
 use baton_base::mutant::Mutant;
+use baton_guard::alarm::AlarmKind;
 use baton_spec::intended::IntendedResponses;
 
 impl Rollout {

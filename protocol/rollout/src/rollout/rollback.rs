@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::state::{RollbackLimits, Rollout, RolloutPhase};
 use crate::group::state::Group;
-use crate::health::state::AlarmKind;
 use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::permit::state::has_room;
 use crate::state::ClusterState;
@@ -18,6 +17,7 @@ use baton_base::id::{GroupName, NodeId, RolloutId};
 use baton_base::mutant;
 use baton_base::mutant::Mutant;
 use baton_document::policy::cap::CapError;
+use baton_guard::alarm::AlarmKind;
 use baton_guard::record::GuardResult;
 
 /// Upper bound on `min_healthy` during a rollback. It is long enough to catch a process that dies

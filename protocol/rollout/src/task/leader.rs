@@ -55,7 +55,7 @@ impl RolloutEvaluation<'_> {
     }
 
     fn can_run_task(self, node: NodeId) -> bool {
-        let report = self.reports.fresh_report(self.now, self.cluster, node);
+        let report = self.status().report(node);
         report.is_some_and(|report| report.staged.contains(&self.rollout.release))
             && self.rollout.due_task().is_none_or(|task| !task.progress.done.contains(&node))
             && self.cluster.permit_blocking_task(self.name, node).is_none()

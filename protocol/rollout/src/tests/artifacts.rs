@@ -6,12 +6,21 @@ use crate::health::report::FilesReport;
 use crate::log::command::{ClusterCommand, NewRollout};
 use crate::log::event::CommandRejection;
 use crate::release::prefetch::ReleaseCommand;
+use crate::rollout::state::HoldReason;
 use crate::rollout::state::RolloutDirection;
+use crate::rollout::state::RolloutObservations;
+use crate::settings::command::SettingsCommand;
+use crate::settings::consistency::ConsistencyReport;
+use crate::settings::state::Consistency;
+use crate::settings::state::Inconsistency;
 use baton_base::codec;
 use baton_base::id::{GroupName, Incarnation, ReleaseId};
+use baton_base::level::Level;
 use baton_base::time::UnixTime;
 use baton_document::activation::Activation;
 use baton_document::definition::GroupDefinition;
+use baton_problem::fix::Fix;
+use baton_problem::fix::explain;
 use baton_release::header::{Header, SourceKind};
 use baton_traffic::balancer::ports::Ports;
 
@@ -57,7 +66,7 @@ impl TestCluster {
     }
 
     /// Returns the forms that level 7 has for artifacts, for the test of their encodings.
-    pub(crate) fn artifact_encodings() -> [(&'static str, Vec<u8>); 5] {
+    fn artifact_encodings() -> [(&'static str, Vec<u8>); 5] {
         let mut mesh = Self::with_models();
         let release = mesh.register_changed(3, |header| header.source_kind = SourceKind::Plain);
         let activation = Activation {
@@ -184,4 +193,43 @@ fn group_keeps_two_plain_releases_or_as_many_as_its_policy_says() {
         let history = mesh.cluster.release_history(&models()).unwrap();
         assert_eq!(history.rollback_targets.len(), earlier_count);
     }
+}
+
+#[test]
+fn level_7_encodings_are_stable() {
+    let consistency_command = |consistency| {
+        let (group, person) = ("web".parse().unwrap(), String::new());
+        let report =
+            ConsistencyReport { group, node: node(2), snippets_key: None, consistency, person };
+        ClusterCommand::Settings(SettingsCommand::Parity(report))
+    };
+    let values = [
+        (
+            "Files",
+            codec::encode(&consistency_command(Consistency::Lacks(Inconsistency::Files(
+                "/srv".to_owned(),
+            )))),
+        ),
+        (
+            "Pause",
+            codec::encode(
+                &HoldReason::Other.pause(explain("no").suggest(": ", Fix::doctor().on("lb1"))),
+            ),
+        ),
+        (
+            "Observations",
+            codec::encode(&RolloutObservations {
+                missing_routes: vec!["GET /".to_owned()],
+                ..Default::default()
+            }),
+        ),
+        ("Needed", codec::encode(&consistency_command(Consistency::Needed(())))),
+    ];
+    let values = [&values[..], &TestCluster::artifact_encodings()].concat();
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level(7)));
+    crate::golden::assert_matches(
+        "seventh.txt",
+        include_str!("../../../golden/seventh.txt"),
+        &values,
+    );
 }

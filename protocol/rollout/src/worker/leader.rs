@@ -6,26 +6,11 @@
 //! gives it to another server.
 
 use super::apply::LeaseChange;
-use crate::group::state::Group;
-use crate::health::leader::reports::HealthReports;
+use crate::health::leader::status::GroupStatus;
 use crate::health::report::ServiceCondition;
-use crate::log::command::ClusterCommand;
-use crate::settings::command::SettingsCommand;
-use crate::state::ClusterState;
-use baton_base::id::{GroupName, NodeId};
+use baton_base::id::NodeId;
 use baton_base::mutant;
 use baton_base::mutant::Mutant;
-use baton_base::time::Instant;
-
-/// Inputs of the decisions about one group's singleton lease.
-#[derive(Clone, Copy)]
-pub struct SingletonPlanner<'a> {
-    now: Instant,
-    cluster: &'a ClusterState,
-    reports: &'a HealthReports,
-    name: &'a GroupName,
-    group: &'a Group,
-}
 
 /// Whereabouts of the workers with `once`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -42,30 +27,8 @@ pub enum Placement {
     Stranded,
 }
 
-/// Returns the lease changes to propose, at most one per group.
-pub(crate) fn lease_commands(
-    now: Instant,
-    cluster: &ClusterState,
-    reports: &HealthReports,
-) -> Vec<ClusterCommand> {
-    let decide = |group: (&GroupName, &Group)| {
-        let change = SingletonPlanner::new(now, cluster, reports, group).next_change()?;
-        Some(ClusterCommand::Settings(SettingsCommand::Seat((group.0.clone(), change))))
-    };
-    cluster.groups().iter().filter_map(decide).collect()
-}
-
-impl<'a> SingletonPlanner<'a> {
-    pub fn new(
-        now: Instant,
-        cluster: &'a ClusterState,
-        reports: &'a HealthReports,
-        (name, group): (&'a GroupName, &'a Group),
-    ) -> Self {
-        Self { now, cluster, reports, name, group }
-    }
-
-    fn next_change(self) -> Option<LeaseChange> {
+impl GroupStatus<'_> {
+    pub fn next_lease_change(self) -> Option<LeaseChange> {
         let Some(lease) = self.group.settings.singleton_lease else {
             return self
                 .cluster
@@ -88,7 +51,7 @@ impl<'a> SingletonPlanner<'a> {
 
     /// Whether `node` holds the lease and must give it up. Its maintenance waits for the handover,
     /// so that the workers keep running during its reboot.
-    pub(crate) fn must_hand_over(self, node: NodeId) -> bool {
+    pub(crate) fn must_hand_over_lease(self, node: NodeId) -> bool {
         self.group
             .settings
             .singleton_lease
@@ -96,7 +59,7 @@ impl<'a> SingletonPlanner<'a> {
     }
 
     /// Returns where the singleton workers are; `None` if the group has none.
-    pub fn placement(self) -> Option<Placement> {
+    pub fn singleton_placement(self) -> Option<Placement> {
         self.cluster.needs_singleton_lease(self.group).then(|| {
             match self.group.settings.singleton_lease {
                 Some(lease)
@@ -104,7 +67,7 @@ impl<'a> SingletonPlanner<'a> {
                 {
                     Placement::Stranded
                 }
-                Some(lease) if self.must_hand_over(lease.node) => Placement::Moving,
+                Some(lease) if self.must_hand_over_lease(lease.node) => Placement::Moving,
                 Some(lease) if self.is_broken(lease.node) => Placement::Nowhere,
                 Some(_) => Placement::Placed,
                 None if self.next_holder().is_some() => Placement::Moving,
@@ -154,11 +117,5 @@ impl<'a> SingletonPlanner<'a> {
                 && self.condition(*node).is_some_and(is_ready)
                 && self.reports.can_take_work(self.now, *node)
         })
-    }
-
-    fn condition(self, node: NodeId) -> Option<&'a ServiceCondition> {
-        self.reports
-            .service(self.now, self.cluster, self.name, node)
-            .map(|service| &service.condition)
     }
 }

@@ -3,6 +3,7 @@
 pub mod config_warning;
 pub mod cookie;
 pub mod external;
+pub mod group;
 pub mod ports;
 pub mod reading;
 pub mod state;

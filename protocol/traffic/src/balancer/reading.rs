@@ -80,6 +80,11 @@ pub struct BackendServer {
 }
 
 impl BackendServer {
+    /// Whether an admin has set the server to maintenance.
+    pub fn is_disabled(&self) -> bool {
+        self.state.starts_with("MAINT")
+    }
+
     /// Returns text to append to the server's name, such as " at 10.0.0.2". It is empty if the
     /// address is unknown.
     pub fn address_suffix(&self) -> String {

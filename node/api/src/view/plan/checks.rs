@@ -8,6 +8,7 @@ use baton_document::policy::cap::CapError;
 use baton_problem::fix::Explanation;
 use baton_protocol::node::Node;
 use baton_rollout::group::state::Group;
+use baton_rollout::health::leader::status::GroupStatus;
 use baton_rollout::health::report::MemoryShortage;
 use baton_rollout::log::command::NewRollout;
 use baton_rollout::log::event::CommandRejection;
@@ -42,7 +43,7 @@ pub(super) fn single_server(kind: ProblemKind, group: &str) -> Problem {
     ])
 }
 
-impl PlannedChange<'_> {
+impl<'a> PlannedChange<'a> {
     pub(super) fn problems(self) -> Vec<Problem> {
         let checks = [
             Self::quorum,
@@ -166,15 +167,14 @@ impl PlannedChange<'_> {
 
     /// Names a balancer that its node cannot read, or that cannot follow a shift to a second port.
     fn unreadable_balancer(self) -> Option<Problem> {
-        let Self { now, name, group, .. } = self;
-        let (cluster, reports) = (self.node.cluster(), self.node.coordinator()?.reports());
+        let (group, status) = (self.group, self.status()?);
         let has_second_port =
             |node: &NodeId| group.members.get(node).is_some_and(|it| it.ports.has_second_port());
         let shift_blocker = || {
             let mut servers = group.counted_members().filter(has_second_port);
-            servers.find_map(|node| reports.balancer_blocker(now, cluster, name, node))
+            servers.find_map(|node| status.traffic().update_blocker(node))
         };
-        let reason = reports.read_problem(now, cluster, name, group).or_else(shift_blocker)?;
+        let reason = status.traffic().read_problem().or_else(shift_blocker)?;
         let blocks = group.counted_members().next().is_some() && !self.is_rollback();
         Some(Problem { blocks, ..ProblemKind::Balancer.with_message(with_current_names(reason)) })
     }
@@ -189,9 +189,8 @@ impl PlannedChange<'_> {
     }
 
     fn canary_share(self) -> Option<Problem> {
-        let reports = self.node.coordinator().filter(|_| !self.plan.stages.is_empty())?.reports();
-        let blocker =
-            reports.traffic_share_blocker(self.now, self.node.cluster(), self.name, self.group)?;
+        let status = self.status().filter(|_| !self.plan.stages.is_empty())?;
+        let blocker = status.traffic_share_blocker()?;
         Some(ProblemKind::Canary.blocker(self.hotfix_advice().unwrap_or(blocker)))
     }
 
@@ -213,13 +212,10 @@ impl PlannedChange<'_> {
     }
 
     fn missing_balancer(self) -> Option<Problem> {
-        let Self { now, name, group, .. } = self;
+        let Self { name, group, .. } = self;
         let cluster = self.node.cluster();
-        let has_hooks = |node| {
-            let leader = self.node.coordinator();
-            let service = leader.and_then(|it| it.reports().service(now, cluster, name, node));
-            service.is_some_and(|service| service.has_hooks)
-        };
+        let has_hooks =
+            |node| self.status().and_then(|it| it.service(node)).is_some_and(|it| it.has_hooks);
         // A server with a shared socket is never drained.
         let needs_none = group.has_activation()
             || self.plan.is_files
@@ -245,22 +241,19 @@ impl PlannedChange<'_> {
     /// Finds why a balancer would not notice a drain. Only the leader knows whether the agent-checks
     /// work.
     fn balancer_setup(self) -> Vec<Problem> {
-        let Self { now, name, group, .. } = self;
-        let (cluster, leader) = (self.node.cluster(), self.node.coordinator());
-        let Some(reports) = leader.map(|leader| leader.reports()).filter(|reports| {
-            group.is_watched() && reports.read_problem(now, cluster, name, group).is_none()
-        }) else {
+        let (name, group, cluster) = (self.name, self.group, self.node.cluster());
+        let Some(status) =
+            self.status().filter(|it| group.is_watched() && it.traffic().read_problem().is_none())
+        else {
             return Vec::new();
         };
         let agent_check_problem = |node: &NodeId| {
-            let state = reports.traffic(now, cluster, name, *node)?.agent_check;
-            let mut entries = (group.watchers.iter()).flat_map(|watcher| {
-                reports.balancer_entries(now, cluster, (name, group), *watcher)
-            });
-            let entry =
-                entries.find(|(id, server, _)| id.node == *node && server.agent_check == state);
+            let state = status.traffic().to(*node)?.agent_check;
+            let entry = status
+                .all_balancer_entries()
+                .find(|it| it.id.node == *node && it.server.agent_check == state);
             let server = cluster.node_name(*node)
-                + &entry.map(|(_, server, _)| server.address_suffix()).unwrap_or_default();
+                + &entry.map(|it| it.server.address_suffix()).unwrap_or_default();
             let (text, fix) = match state {
                 AgentCheckState::Works => return None,
                 AgentCheckState::Unreachable => (
@@ -276,19 +269,21 @@ impl PlannedChange<'_> {
             };
             Some(ProblemKind::Balancer.with_message(text).with_fix(fix))
         };
-        let config_problems =
-            reports.config_warnings(now, cluster, (name, group)).map(|(node, it)| {
-                let text = format!("{}\n    {}", it.problem, it.fix);
-                ProblemKind::Balancer.with_message(text).on_server(&cluster.node_name(node))
-            });
+        let config_problems = status.config_warnings().map(|(node, it)| {
+            let text = format!("{}\n    {}", it.problem, it.fix);
+            ProblemKind::Balancer.with_message(text).on_server(&cluster.node_name(node))
+        });
         group.members.keys().filter_map(agent_check_problem).chain(config_problems).collect()
+    }
+
+    fn status(self) -> Option<GroupStatus<'a>> {
+        self.node.group_status(self.now, self.name)
     }
 
     fn memory(self) -> Vec<Problem> {
         let cluster = self.node.cluster();
         let shortage = |node: NodeId| {
-            let service =
-                self.node.coordinator()?.reports().service(self.now, cluster, self.name, node)?;
+            let service = self.status()?.service(node)?;
             let MemoryShortage { used_mib, available_mib } = service.memory_shortage?;
             let server =
                 Some(cluster.node_name(node)).filter(|it| self.plan.restarts.contains(it))?;
@@ -302,8 +297,8 @@ impl PlannedChange<'_> {
     /// Finds a balancer whose own sticky cookie sends a canary more than its share of the users.
     fn sticky_cookie(self) -> Option<Problem> {
         self.group.share_of_users(0).filter(|_| !self.plan.stages.is_empty())?;
-        let reports = self.node.coordinator()?.reports();
-        let balancer = reports.sticky_balancer(self.now, self.node.cluster(), self.name)?;
+        let status = self.status()?;
+        let balancer = status.traffic().sticky_balancer()?;
         let text = format!(
             "HAProxy on {balancer} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond its share"
         );

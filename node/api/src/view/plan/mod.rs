@@ -295,12 +295,10 @@ pub fn plan(
     {
         list.sort();
     }
-    if let Some(coordinator) = local_node.coordinator() {
-        let mut unavailable = coordinator.reports().unavailable(now, cluster, group_name, group);
-        unavailable.retain(|node| {
-            !coordinator.reports().is_in_use(now, cluster, (group_name, group), *node)
-        });
-        let service = |node| coordinator.reports().service(now, cluster, group_name, node);
+    if let Some(status) = local_node.group_status(now, group_name) {
+        let mut unavailable = status.unavailable();
+        unavailable.retain(|node| !status.is_in_use(*node));
+        let service = |node| status.service(node);
         let is_starting =
             |node: &&NodeId| service(**node).is_some_and(|it| it.condition.is_starting());
         plan.starting =

@@ -1,8 +1,7 @@
-//! The leader keeps the members' [`reports`], and watches the services by them.
+//! The leader keeps the members' [`reports`]. [`status`] is its view of one group.
 
-mod alarm_cause;
-mod alarms;
-pub mod outage;
+pub mod observations;
 pub mod reports;
-mod services;
-pub mod user_impact;
+pub mod requests;
+mod sentences;
+pub mod status;

@@ -2,28 +2,23 @@
 //!
 //! The leader requests reports in numbered rounds. A report is fresh, and counts for a decision,
 //! only if its round is recent and it comes from the incarnation (one run of a daemon) that the log
-//! names. A watcher is a node that reads the state of a load balancer. Sibling modules add further
-//! queries to [`HealthReports`].
+//! names.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::outage::Outage;
-use crate::balancer::leader::real_site::SiteCheck;
-use crate::balancer::leader::visits::VisitChecks;
-use crate::group::state::Group;
-use crate::health::report::{HealthReport, ServiceCondition, ServiceReport, WriteFault};
+use super::observations::Observations;
+use crate::health::report::{HealthReport, WriteFault};
 use crate::member::state::Member;
 use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
-use baton_base::limits::{HEALTH_REPORT_AGE_MAX, REASON_BYTES_MAX};
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
+use baton_base::mutant;
 use baton_base::mutant::Mutant;
 use baton_base::time::Instant;
-use baton_base::{mutant, text};
-use baton_guard::requests::history::RequestHistory;
 use baton_traffic::balancer::reading::BalancerStatus;
 
 /// Number of rounds whose start time is remembered. It exceeds the number of rounds during which a
@@ -58,11 +53,8 @@ pub struct HealthReports {
     /// time of the first attempt.
     read_at: BTreeMap<NodeId, BTreeMap<GroupName, Instant>>,
     /// Members that are known to run only because a third member has relayed their word.
-    pub(crate) relayed_members: BTreeSet<NodeId>,
-    pub(crate) requests: BTreeMap<GroupName, RequestHistory>,
-    pub(crate) outages: BTreeMap<GroupName, Outage>,
-    pub(crate) visit_checks: BTreeMap<GroupName, VisitChecks>,
-    pub(crate) site_checks: BTreeMap<GroupName, SiteCheck>,
+    pub relayed_members: BTreeSet<NodeId>,
+    pub observations: BTreeMap<GroupName, Observations>,
 }
 
 impl HealthReports {
@@ -77,10 +69,7 @@ impl HealthReports {
             write_faults_since: BTreeMap::new(),
             read_at: BTreeMap::new(),
             relayed_members: BTreeSet::new(),
-            requests: BTreeMap::new(),
-            outages: BTreeMap::new(),
-            visit_checks: BTreeMap::new(),
-            site_checks: BTreeMap::new(),
+            observations: BTreeMap::new(),
         }
     }
 
@@ -116,7 +105,7 @@ impl HealthReports {
     }
 
     /// Returns the start of a recent round of this leader.
-    pub(crate) fn round_start(&self, round: Round) -> Option<Instant> {
+    pub fn round_start(&self, round: Round) -> Option<Instant> {
         self.round_starts.iter().find(|(it, _)| *it == round).map(|(_, started_at)| *started_at)
     }
 
@@ -258,7 +247,7 @@ impl HealthReports {
 
     /// Returns the fresh reports of `nodes`, which must be in ascending order. For a whole large
     /// mesh, this takes a tenth of the time of single lookups.
-    pub(crate) fn fresh_reports<'a>(
+    pub fn fresh_reports<'a>(
         &'a self,
         now: Instant,
         cluster: &'a ClusterState,
@@ -278,157 +267,6 @@ impl HealthReports {
                     .and_then(|((_, member), (_, report))| report_if_fresh(now, member, report)),
             )
         })
-    }
-
-    /// Returns the latest status of `node`'s service in `group`, unless the report is too old.
-    pub fn service(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-    ) -> Option<&ServiceReport> {
-        self.fresh_report(now, cluster, node)?.services.get(group)
-    }
-
-    /// Whether `node` is proven to run `release` and to serve.
-    pub fn serves(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-        release: ReleaseId,
-    ) -> bool {
-        self.service(now, cluster, group, node).is_some_and(|service| {
-            service.condition.is_available() && service.release == Some(release)
-        })
-    }
-
-    /// Whether the fresh report of `node` says that it can change to `release` just by switching
-    /// files.
-    pub fn can_switch_files_to(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-        release: ReleaseId,
-    ) -> bool {
-        self.service(now, cluster, group, node)
-            .is_some_and(|report| report.files.file_switch_target == Some(release))
-    }
-
-    /// Whether `node` is proven available: by its own report, and by the balancers if any node
-    /// reads them.
-    pub fn is_available(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-    ) -> bool {
-        let service = self.service(now, cluster, group, node);
-        service.is_some_and(|service| service.condition.is_available())
-            && self.receives_traffic(now, cluster, group, node)
-    }
-
-    /// Returns the members of `group` that are not proven available. The rule that limits how many
-    /// servers may be out of service calls this set U.
-    pub fn unavailable(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        name: &GroupName,
-        group: &Group,
-    ) -> BTreeSet<NodeId> {
-        if mutant::active(Mutant::CapOverLiveOnly) {
-            return BTreeSet::new();
-        }
-        let is_proven = |node: NodeId, report: Option<&HealthReport>| match report {
-            // A server that does not respond must count as unavailable, because it cannot be told
-            // from one that has failed.
-            None => mutant::active(Mutant::SilenceIsConsent),
-            Some(report) => {
-                report.services.get(name).is_some_and(|service| service.condition.is_available())
-                    && self.receives_traffic(now, cluster, name, node)
-            }
-        };
-        let reports = self.fresh_reports(now, cluster, group.counted_members());
-        reports
-            .filter(|(node, report)| !is_proven(*node, *report))
-            .map(|(node, _)| node)
-            .collect_set()
-    }
-
-    /// Describes why `node` is not available in `group`.
-    pub fn describe_unavailability(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-    ) -> String {
-        if self.is_duplicated(now, node) {
-            return "there twice, from a cloned or restored disk: stop one of them".to_owned();
-        }
-        let maintenance = cluster.describe_maintenance(node);
-        maintenance.unwrap_or_else(|| self.describe_service(now, cluster, group, node))
-    }
-
-    /// Like [`Self::describe_unavailability`], but names the balancer if that does not send to a
-    /// service that is ready.
-    pub fn unavailability_reason(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-    ) -> String {
-        let reason = self
-            .balancer_problem(now, cluster, group, node)
-            .unwrap_or_else(|| self.describe_unavailability(now, cluster, group, node));
-        let cause = self.listener_fault(now, cluster, group, node).map(|it| format!(": {it}"));
-        text::shorten(&(reason + &cause.unwrap_or_default()), REASON_BYTES_MAX)
-    }
-
-    /// Describes why no balancer is seen to send traffic to a service that is ready.
-    pub(crate) fn balancer_problem(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-    ) -> Option<String> {
-        let service = self.service(now, cluster, group, node);
-        let is_ready = service.is_some_and(|it| it.condition.is_available())
-            && !cluster.is_in_maintenance(node);
-        let problem = is_ready.then(|| {
-            let read_problem =
-                || self.read_problem(now, cluster, group, cluster.groups().get(group)?);
-            self.describe_exclusion(now, cluster, group, node).or_else(|| {
-                Some(
-                    self.local_nginx_problem(now, cluster, group, node).or_else(read_problem)?.text,
-                )
-            })
-        });
-        problem.flatten()
-    }
-
-    /// Describes why the service of `node` in `group` is not available, regardless of any
-    /// maintenance.
-    pub fn describe_service(
-        &self,
-        now: Instant,
-        cluster: &ClusterState,
-        group: &GroupName,
-        node: NodeId,
-    ) -> String {
-        if self.fresh_report(now, cluster, node).is_none() {
-            return "silent".to_owned();
-        }
-        let service = self.service(now, cluster, group, node);
-        service.map_or(&ServiceCondition::Absent, |service| &service.condition).describe()
     }
 }
 

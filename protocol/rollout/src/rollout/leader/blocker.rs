@@ -38,15 +38,9 @@ impl<'a> RolloutEvaluation<'a> {
             return Some(self.hotfix_advice(behind).unwrap_or_else(|| explain(error)));
         }
         let needs_restart = |node: &NodeId| {
-            let report = self.reports.fresh_report(self.now, self.cluster, *node);
+            let report = self.status().report(*node);
             report.is_some_and(|it| it.staged.contains(&target))
-                && !self.reports.can_switch_files_to(
-                    self.now,
-                    self.cluster,
-                    self.name,
-                    *node,
-                    target,
-                )
+                && !self.status().can_switch_files_to(*node, target)
                 && self.cluster.permit_in(self.name, *node).is_none()
         };
         if matches!(self.cluster.cap_rule(self.group, true), Ok(CapRule::FileSwitchOnly))
@@ -70,9 +64,7 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.hotfix_advice(behind))
             .or_else(|| self.task_blocker())
             .or_else(|| self.other_group_task_blocker().map(explain))
-            .or_else(|| {
-                self.reports.blocking_balancer(self.now, self.cluster, (self.name, self.group))
-            })
+            .or_else(|| self.status().traffic().blocking_balancer())
             .or_else(|| self.balancer_blocker())
             .or_else(|| self.connection_blocker().map(explain))
             .or_else(|| self.cluster.blue_green_blocker(self.name, self.group).map(explain))
@@ -147,7 +139,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Whether a holder must wait until a balancer has its new port. That wait has no deadline.
     fn has_stale_port(self, node: NodeId) -> bool {
-        self.reports.stale_port_blocker(self.now, self.cluster, self.name, node).is_some()
+        self.status().traffic().stale_port_blocker(node).is_some()
     }
 
     /// Whether a holder is updating its service, which has its own deadlines, or a service is still
@@ -188,7 +180,7 @@ impl<'a> RolloutEvaluation<'a> {
         target: ReleaseId,
     ) -> impl Iterator<Item = NodeId> {
         let is_busy = move |node: &NodeId| {
-            let report = self.reports.fresh_report(self.now, self.cluster, *node);
+            let report = self.status().report(*node);
             // A repair or a retry may go on forever, so it does not count.
             report.is_some_and(|fresh_report| {
                 fresh_report.awaits_disk.contains(&target)
@@ -199,7 +191,7 @@ impl<'a> RolloutEvaluation<'a> {
             behind.iter().copied().chain(self.new_members()).filter(is_busy).collect_set();
         let is_only_obstacle = !busy_members.is_empty()
             && self.lost_holder_blocker().is_none()
-            && self.reports.unavailable(self.now, self.cluster, self.name, self.group).is_empty();
+            && self.status().unavailable().is_empty();
         busy_members.into_iter().filter(move |_| is_only_obstacle)
     }
 
@@ -264,12 +256,12 @@ impl<'a> RolloutEvaluation<'a> {
     /// Describes the first server that a balancer could not follow. An unreachable server is
     /// skipped: it has no agent-check, and is reported as unreachable instead.
     fn balancer_blocker(self) -> Option<Explanation> {
-        let blocker = |node| self.reports.balancer_blocker(self.now, self.cluster, self.name, node);
+        let blocker = |node| self.status().traffic().update_blocker(node);
         self.group.counted_members().filter(|node| !self.is_unreachable(*node)).find_map(blocker)
     }
 
     fn unavailable_servers_blocker(self) -> Option<Explanation> {
-        let unavailable = self.reports.unavailable(self.now, self.cluster, self.name, self.group);
+        let unavailable = self.status().unavailable();
         let new_members =
             self.new_members().filter(|node| self.reports.last_report(*node).is_some());
         let duplicates =
@@ -327,9 +319,10 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Says whether the rollout will go on without a server by itself, and how an admin lets it.
     fn exclusion_advice(self, node: NodeId) -> Explanation {
-        let Self { now, cluster, reports, name, group, .. } = self;
-        let delay = reports
-            .absence_delay(now, cluster, (name, group), node)
+        let Self { now, reports, name, group, .. } = self;
+        let delay = self
+            .status()
+            .absence_delay(node)
             .filter(|_| group.counts(node) && group.can_spare_one());
         let delay = delay.filter(|_| !reports.is_duplicated(now, node));
         let advice = match delay.map(|it| it.as_secs()) {
@@ -360,7 +353,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn not_staged_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Explanation {
         let describe_missing = |node: &NodeId| {
-            let report = self.reports.fresh_report(self.now, self.cluster, *node)?;
+            let report = self.status().report(*node)?;
             if report.staged.contains(&target) {
                 return None;
             }
@@ -389,13 +382,12 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn describe_member(self, node: NodeId) -> String {
-        let description =
-            self.reports.describe_unavailability(self.now, self.cluster, self.name, node);
-        let exclusion = self.reports.describe_exclusion(self.now, self.cluster, self.name, node);
+        let description = self.status().describe_unavailability(node);
+        let exclusion = self.status().traffic().describe_exclusion(node);
         let exclusion = exclusion.map(|exclusion| format!(", and {exclusion}")).unwrap_or_default();
         let fetch_error = self
-            .reports
-            .fresh_report(self.now, self.cluster, node)
+            .status()
+            .report(node)
             .and_then(|report| report.fetch_errors.get(&self.rollout.release));
         let description = description
             + &fetch_error
@@ -416,9 +408,7 @@ impl<'a> RolloutEvaluation<'a> {
         };
         let mut updated_servers =
             self.group.counted_members().chain(self.new_members()).filter(has_release);
-        updated_servers.find_map(|node| {
-            self.reports.describe_failed_check(self.now, self.cluster, self.name, node)
-        })
+        updated_servers.find_map(|node| self.status().describe_failed_check(node))
     }
 }
 

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
+use super::{RolloutEvaluation, RolloutProgress};
 use crate::health::report::ServiceCondition;
 use crate::log::command::{Decision, RolloutVerdict};
 use crate::rollout::state::SwitchStep;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
+use baton_base::limits::SERVICE_OUTPUT_BYTES_MAX;
 use baton_base::mutant::Mutant;
 use baton_base::{mutant, text};
 use baton_problem::fix::{Explanation, Fix, explain};
@@ -115,7 +116,7 @@ impl<'a> RolloutEvaluation<'a> {
     fn is_away(self, node: NodeId) -> bool {
         (self.is_unreachable(node) && self.reports.has_waited_for_reports(self.now))
             || self.cluster.is_in_maintenance(node)
-            || self.reports.balancer_blocker(self.now, self.cluster, self.name, node).is_some()
+            || self.status().traffic().update_blocker(node).is_some()
     }
 
     /// Returns the members that count and have proved a green instance.
@@ -125,7 +126,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns why `node` cannot be switched to green now.
     pub(super) fn green_blocker(self, node: NodeId) -> Option<Explanation> {
-        let Self { now, cluster, reports: health_reports, name, .. } = self;
+        let Self { now, cluster, reports: health_reports, .. } = self;
         let green = self.service(node).and_then(|it| it.spare_on(self.rollout.release));
         if !green.is_some_and(ServiceCondition::is_available) {
             let state =
@@ -144,15 +145,16 @@ impl<'a> RolloutEvaluation<'a> {
                 format!(
                     "{} is {}",
                     self.node_name(node),
-                    health_reports.describe_unavailability(now, cluster, name, node)
+                    self.status().describe_unavailability(node)
                 )
                 .into(),
             );
         }
-        health_reports
-            .blocking_balancer(now, cluster, (name, self.group))
-            .or_else(|| health_reports.balancer_blocker(now, cluster, name, node))
-            .or_else(|| health_reports.unreachable_spare(now, cluster, name, node).map(explain))
+        self.status()
+            .traffic()
+            .blocking_balancer()
+            .or_else(|| self.status().traffic().update_blocker(node))
+            .or_else(|| self.status().traffic().unreachable_spare(node).map(explain))
     }
 
     /// Whether the balancers send to every proven instance of `target`, so that the second step of
@@ -170,8 +172,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn is_in_service(self, node: NodeId, release: ReleaseId) -> bool {
-        self.reports.serves(self.now, self.cluster, self.name, node, release)
-            && self.reports.receives_traffic(self.now, self.cluster, self.name, node)
+        self.status().serves(node, release) && self.status().traffic().reaches(node)
     }
 
     /// Describes a server that the log has switched to `target`, but whose traffic has not fully
@@ -179,7 +180,7 @@ impl<'a> RolloutEvaluation<'a> {
     pub(super) fn incomplete_switch(self, target: ReleaseId) -> Option<Explanation> {
         let has_completed_switch = |node| {
             let Some(service) = self.service(node) else { return false };
-            let update = self.reports.effective_traffic(self.now, self.cluster, self.name, node);
+            let update = self.status().traffic().effective(node);
             let is_cut_off = update.is_none_or(|traffic| {
                 matches!(traffic.for_slot(service.slot.other()), InstanceTraffic::Nowhere { .. })
             });

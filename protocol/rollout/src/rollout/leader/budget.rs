@@ -30,19 +30,18 @@ impl<'a> RolloutEvaluation<'a> {
     /// failure. The first one is updated alone, and the last one in the balancer is never taken
     /// out.
     pub(super) fn repairs_max(self, target: ReleaseId) -> usize {
-        let Some(outage) = self.reports.outage(self.name).filter(|it| it.is_shared) else {
+        let Some(outage) = self.status().outage().filter(|it| it.is_shared) else {
             return usize::MAX;
         };
-        if self.group.counted_members().any(|node| {
-            self.has_arrived(node, target)
-                && self.reports.is_available(self.now, self.cluster, self.name, node)
-        }) {
+        if self
+            .group
+            .counted_members()
+            .any(|node| self.has_arrived(node, target) && self.status().is_available(node))
+        {
             return usize::MAX;
         }
-        let is_idle = |node: &NodeId| {
-            !outage.keeps_in_balancer(*node)
-                && self.reports.serves_nobody(self.now, self.cluster, self.name, *node)
-        };
+        let is_idle =
+            |node: &NodeId| !outage.keeps_in_balancer(*node) && self.status().serves_nobody(*node);
         let can_spare_one = outage.partly_failing.len() > 1
             || self.can_all_switch_files_to(target)
             || outage.failing_since.keys().any(is_idle);
@@ -50,9 +49,9 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     pub(super) fn budget(self) -> DisruptionBudget<'a> {
-        let Self { now, cluster, reports, name, group, .. } = self;
+        let Self { cluster, name, group, .. } = self;
         let cap_rule = cluster.cap_rule(group, true).unwrap_or(CapRule::Cap(0));
-        let mut unavailable = reports.unavailable(now, cluster, name, group);
+        let mut unavailable = self.status().unavailable();
         let disrupted = cluster.disrupted(name, group);
         let out_of_service = &unavailable | &disrupted;
         unavailable.retain(|node| cluster.permit_in(name, *node).is_none());

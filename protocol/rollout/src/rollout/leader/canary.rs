@@ -34,10 +34,10 @@ impl RolloutEvaluation<'_> {
 
     /// Returns why the release cannot get its share of the traffic, or does not get it yet.
     pub(super) fn traffic_share_blocker(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
-        let Self { now, cluster, reports: health_reports, name, group, rollout } = self;
+        let Self { cluster, name, group, rollout, .. } = self;
         let stage = group.active_canary_stage().filter(|_| !behind.is_empty())?;
-        let blocker = health_reports.traffic_share_blocker(now, cluster, name, group);
-        let blocker = blocker.or_else(|| health_reports.read_problem(now, cluster, name, group));
+        let blocker = self.status().traffic_share_blocker();
+        let blocker = blocker.or_else(|| self.status().traffic().read_problem());
         if blocker.is_some() {
             return blocker.filter(|_| !mutant::active(Mutant::ShareUnchecked));
         }
@@ -49,7 +49,6 @@ impl RolloutEvaluation<'_> {
         let is_canary =
             |node: &NodeId| !behind.contains(node) && cluster.permit_in(name, *node).is_none();
         let mut canaries = group.counted_members().filter(is_canary);
-        canaries
-            .find_map(|node| health_reports.weight_mismatch(now, cluster, name, node, stage.weight))
+        canaries.find_map(|node| self.status().traffic().weight_mismatch(node, stage.weight))
     }
 }

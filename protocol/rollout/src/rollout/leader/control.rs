@@ -75,7 +75,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn recent_failures(self, node: NodeId) -> u64 {
         let (history, from_second) =
-            (self.reports.requests(self.name), second(self.now).saturating_sub(RECENT_SECONDS));
+            (self.status().requests(), second(self.now).saturating_sub(RECENT_SECONDS));
         history
             .into_iter()
             .flat_map(|history| history.seconds((node, self.candidate()), from_second))

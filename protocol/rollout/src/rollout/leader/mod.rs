@@ -32,8 +32,6 @@ mod rolling;
 mod sentences;
 mod soak;
 mod start_times;
-#[cfg(test)]
-mod tests;
 mod trial;
 mod verdict;
 
@@ -44,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::state::{HoldReason, Rollout, RolloutDirection, RolloutObservations, RolloutPhase};
 use crate::group::state::{Group, MemberState};
 use crate::health::leader::reports::{HealthReports, unreachable_voters};
+use crate::health::leader::status::GroupStatus;
 use crate::health::report::{HealthReport, ServiceCondition, ServiceReport};
 use crate::log::command::{Decision, RolloutVerdict};
 use crate::permit::state::{Permit, PermitKind};
@@ -52,7 +51,6 @@ use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
-use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::time::Instant;
 use baton_document::policy::RolloutStrategy;
 use baton_guard::verdict::{Blame, Verdict};
@@ -60,9 +58,6 @@ use baton_spec::task::TaskTime;
 use progress::ProgressSnapshot;
 pub use progress::RolloutProgress;
 use start_times::StartState;
-
-/// Maximum bytes of a service's own output in a reason, which also contains other text.
-const SERVICE_OUTPUT_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
 
 /// Inputs of one judgment.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +72,27 @@ pub struct RolloutEvaluation<'a> {
     pub rollout: &'a Rollout,
 }
 
+impl<'a> GroupStatus<'a> {
+    /// Returns `None` if no rollout is under way.
+    pub fn evaluation(self) -> Option<RolloutEvaluation<'a>> {
+        let Self { now, cluster, reports, name, group } = self;
+        Some(RolloutEvaluation {
+            now,
+            cluster,
+            reports,
+            name,
+            group,
+            rollout: group.active_rollout()?,
+        })
+    }
+}
+
 impl<'a> RolloutEvaluation<'a> {
+    pub fn status(self) -> GroupStatus<'a> {
+        let Self { now, cluster, reports, name, group, .. } = self;
+        GroupStatus { now, cluster, reports, name, group }
+    }
+
     /// Returns the decision that is due now, if any.
     pub fn judge(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let mut decision = self.decide(progress)?;
@@ -93,7 +108,7 @@ impl<'a> RolloutEvaluation<'a> {
     fn decide(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress.start(self.now, self.rollout);
         progress.pace.update(self.now, &self.permits().map(|permit| permit.id).collect_set());
-        let has_outage = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
+        let has_outage = self.status().outage().is_some_and(|it| it.is_recent(self.now));
         if !self.rollout.may_start() {
             // An approval can take all night, and the release has traffic in the meantime.
             let resumption = self.resume_after_recovery();
@@ -252,11 +267,7 @@ impl<'a> RolloutEvaluation<'a> {
         let awaits_reports = progress.awaits_first_reports(self.now);
         let mut gone_members = self.gone_members();
         if self.new_members().next().is_some() {
-            gone_members.extend(self.reports.absence_candidates(
-                self.now,
-                self.cluster,
-                (self.name, self.group),
-            ));
+            gone_members.extend(self.status().absence_candidates());
         }
         // A server that has never served has no users, and installs the release when it is back.
         if self.group.counted_members().next().is_some() && self.new_members().next().is_some() {
@@ -321,7 +332,7 @@ impl<'a> RolloutEvaluation<'a> {
             let settings = self.cluster.desired_settings(self.name, **node).for_release(target);
             !holders.contains(node)
                 && self.service(**node).is_some_and(|it| it.settings.revision == settings)
-                && self.reports.serves(self.now, self.cluster, self.name, **node, target)
+                && self.status().serves(**node, target)
         };
         behind.iter().filter(serves).copied().collect_set()
     }
@@ -348,7 +359,7 @@ impl<'a> RolloutEvaluation<'a> {
             if decision.grants.len() >= count_max {
                 break;
             }
-            let has_traffic = !self.reports.serves_nobody(self.now, self.cluster, self.name, node);
+            let has_traffic = !self.status().serves_nobody(node);
             if has_traffic && !eligible.contains(&node) || !budget.admits(node, kind) {
                 continue;
             }
@@ -385,7 +396,7 @@ impl<'a> RolloutEvaluation<'a> {
         let holders = self.holders();
         let eligible_members =
             behind.iter().copied().filter(|node| !holders.contains(node)).filter(|node| {
-                let report = self.reports.fresh_report(self.now, self.cluster, *node);
+                let report = self.status().report(*node);
                 let is_switched_off = |service: &ServiceReport| {
                     matches!(service.condition, ServiceCondition::SwitchedOff { .. })
                 };
@@ -395,29 +406,23 @@ impl<'a> RolloutEvaluation<'a> {
                 };
                 report.is_some_and(may_move)
                     && self.reports.can_take_work(self.now, *node)
-                    && self
-                        .reports
-                        .balancer_blocker(self.now, self.cluster, self.name, *node)
-                        .is_none()
+                    && self.status().traffic().update_blocker(*node).is_none()
             });
         // The first server goes alone, and its permit closes only once the balancer sends to it.
-        let is_disabled = |node: &NodeId| {
-            self.reports.is_disabled_in_balancer(self.now, self.cluster, self.name, *node)
-        };
+        let is_disabled = |node: &NodeId| self.status().traffic().is_disabled(*node);
         let needs_another = self.group.awaits_first_proof() && !behind.iter().all(is_disabled);
         let eligible_members =
             eligible_members.filter(|node| !(needs_another && is_disabled(node)));
         let (mut idle, mut kept_in_balancer, mut unhealthy, mut healthy) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in eligible_members {
-            let only_switches_files =
-                self.reports.can_switch_files_to(self.now, self.cluster, self.name, node, target);
+            let only_switches_files = self.status().can_switch_files_to(node, target);
             let kind = if only_switches_files { PermitKind::Repair } else { PermitKind::Restart };
-            if self.reports.serves_nobody(self.now, self.cluster, self.name, node) {
+            if self.status().serves_nobody(node) {
                 idle.push((node, PermitKind::Repair));
-            } else if self.reports.is_repairable(self.now, self.cluster, self.name, node) {
+            } else if self.status().is_repairable(node) {
                 kept_in_balancer.push((node, PermitKind::Repair));
-            } else if self.reports.is_available(self.now, self.cluster, self.name, node) {
+            } else if self.status().is_available(node) {
                 healthy.push((node, kind));
             } else {
                 unhealthy.push((node, kind));
@@ -518,7 +523,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn service(self, node: NodeId) -> Option<&'a ServiceReport> {
-        self.reports.service(self.now, self.cluster, self.name, node)
+        self.status().service(node)
     }
 
     /// Whether a server has proved ready on `release`, and holds no permit.
@@ -528,7 +533,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     pub(crate) fn is_unreachable(self, node: NodeId) -> bool {
-        self.reports.fresh_report(self.now, self.cluster, node).is_none()
+        self.status().report(node).is_none()
     }
 
     pub(crate) fn node_name(self, node: NodeId) -> String {
@@ -570,8 +575,10 @@ pub fn reports_allow_begin(
     permit: &Permit,
 ) -> bool {
     if let Some(step) = permit.step().filter(|step| step.kind == PermitKind::Repair) {
-        return reports.is_repairable(now, cluster, &step.group, permit.node)
-            || reports.can_switch_files_to(now, cluster, &step.group, permit.node, step.release);
+        return reports.group(now, cluster, &step.group).is_some_and(|status| {
+            status.is_repairable(permit.node)
+                || status.can_switch_files_to(permit.node, step.release)
+        });
     }
     if permit.task().is_some() {
         return true; // the service goes on
@@ -594,7 +601,7 @@ pub fn reports_allow_begin(
         let Ok(cap_rule) = cluster.cap_rule(group, permit.step().is_some()) else { return false };
         let disrupted =
             &cluster.disrupted(name, group) - &later_holders(&mut cluster.permits_in(name));
-        let unavailable = reports.unavailable(now, cluster, name, group);
+        let unavailable = GroupStatus { now, cluster, reports, name, group }.unavailable();
         cap_rule.admits(
             PermitKind::Restart,
             (&disrupted, &(&disrupted | &unavailable)),

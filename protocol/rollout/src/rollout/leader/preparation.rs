@@ -3,9 +3,10 @@
 //! A page from the new release refers to its static files, and the request for them may reach any
 //! server. A large artifact should not be found too large for one disk when half of the group has it.
 
-use super::{RolloutEvaluation, SERVICE_OUTPUT_BYTES_MAX};
+use super::RolloutEvaluation;
 use crate::health::report::ServiceReport;
 use baton_base::id::{NodeId, ReleaseId};
+use baton_base::limits::SERVICE_OUTPUT_BYTES_MAX;
 use baton_base::mutant::Mutant;
 use baton_base::{mutant, text};
 
@@ -55,7 +56,7 @@ impl RolloutEvaluation<'_> {
         release: ReleaseId,
         step: fn(&ServiceReport) -> &PreparationReport,
     ) -> Option<String> {
-        let report = self.reports.fresh_report(self.now, self.cluster, node)?;
+        let report = self.status().report(node)?;
         let outcome = step(report.services.get(self.name)?).as_ref();
         let reason = match outcome.filter(|(prepared_release, _)| *prepared_release == release) {
             Some((_, Ok(()))) => return None,

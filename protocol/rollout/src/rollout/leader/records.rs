@@ -30,9 +30,9 @@ impl<'a> RolloutEvaluation<'a> {
                 .record
                 .filter(|_| !matches!(verdict, Some(RolloutVerdict::Compare(_)))),
             front_page_status: self
-                .reports
-                .site_check(self.name)
-                .and_then(|site_check| site_check.results.front_page())
+                .status()
+                .observed()
+                .and_then(|it| it.site.as_ref()?.front_page())
                 .or(self.rollout.observations.front_page_status),
             route_coverage: (verdict == Some(&RolloutVerdict::Done))
                 .then(|| self.coverage(progress))
@@ -43,18 +43,14 @@ impl<'a> RolloutEvaluation<'a> {
             can_switch_files: verdict == Some(&RolloutVerdict::Done)
                 && (self.redeploys_current_files()
                     || self.can_all_switch_files_to(self.rollout.release)),
-            request_hiding_config_line: self.reports.uncounted_reason(
-                self.now,
-                self.cluster,
-                (self.name, self.group),
-            ),
+            request_hiding_config_line: self.status().uncounted_reason(),
             broken_previous: progress.judge.baseline.broken,
             missing_routes: match verdict {
                 Some(RolloutVerdict::Done) => self.missing_routes(),
                 _ => Vec::new(),
             },
             are_redirects_intended: self.redirects_are_intended(),
-            site: self.reports.site(self.name, self.group),
+            site: self.status().site().cloned(),
         }
     }
 
@@ -71,7 +67,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn missing_routes(self) -> Vec<String> {
-        let history = self.reports.requests(self.name).filter(|_| self.baseline().is_some());
+        let history = self.status().requests().filter(|_| self.baseline().is_some());
         let routes = history.into_iter().flat_map(|it| it.routes.missing(self.candidate()));
         routes.take(UNSERVED_ROUTES_MAX).map(|it| it.route.to_owned()).collect()
     }
@@ -79,7 +75,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the routes that the release has not served yet, and about which the guard therefore
     /// knows nothing.
     fn coverage(self, progress: &RolloutProgress) -> Option<RouteCoverage> {
-        let history = self.reports.requests(self.name).filter(|_| self.baseline().is_some())?;
+        let history = self.status().requests().filter(|_| self.baseline().is_some())?;
         if !history.has_routes() {
             return Some(RouteCoverage::NoRoutes);
         }

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{LEAVE_BEHIND_TIMEOUT, RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
+use super::{LEAVE_BEHIND_TIMEOUT, RolloutEvaluation, RolloutProgress};
 use crate::health::report::ServiceCondition;
 use crate::log::command::{Decision, RolloutVerdict};
 use crate::rollout::state::{HoldReason, INCOMPLETE};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
+use baton_base::limits::SERVICE_OUTPUT_BYTES_MAX;
 use baton_base::text;
 use baton_problem::fix::{Explanation, Fix, explain};
 use baton_traffic::balancer::reading::TrafficUpdate;
@@ -92,9 +93,7 @@ impl RolloutEvaluation<'_> {
             .into_iter()
             .filter(|it| it.duration >= LEAVE_BEHIND_TIMEOUT);
         let is_unused = |node: &NodeId| {
-            health_reports
-                .effective_traffic(now, cluster, name, *node)
-                .is_none_or(TrafficUpdate::is_cut_off)
+            self.status().traffic().effective(*node).is_none_or(TrafficUpdate::is_cut_off)
         };
         let has_no_rollout_permit =
             |node: &NodeId| cluster.permit_in(name, *node).is_none_or(|it| it.step().is_none());
@@ -109,9 +108,9 @@ impl RolloutEvaluation<'_> {
     /// Describes the last serving server, if the rollback can only finish by taking it down.
     pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
         let (rollback, name) = (self.cluster.rollback_rule(self.group)?, self.name);
-        let unavailable = self.reports.unavailable(self.now, self.cluster, name, self.group);
+        let unavailable = self.status().unavailable();
         let lacks_release = |node: &&NodeId| {
-            let report = self.reports.fresh_report(self.now, self.cluster, **node);
+            let report = self.status().report(**node);
             report
                 .zip(self.rollout.target())
                 .is_some_and(|(it, target)| !it.staged.contains(&target))

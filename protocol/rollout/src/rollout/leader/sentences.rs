@@ -1,11 +1,7 @@
-//! Puts the guard's evidence into words for admins.
+//! Tells admins why a rollout waits, where to look for a failure, and what they can do next.
 
-use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
-use crate::rollout::state::{SHARED_FAILURE, SHARED_PAGE};
-use baton_base::limits::PAGE_BYTES_MAX;
-use baton_base::text;
+use super::{RolloutEvaluation, RolloutProgress};
 use baton_guard::judge::CATCH_UP_DURATION;
-use baton_guard::requests::history::second;
 use baton_guard::requests::hold::SUSPICION_TIMEOUT_SECONDS;
 use baton_guard::requests::sequential_test::Certainty;
 use baton_guard::verdict::{Blame, Evidence, Need};
@@ -14,73 +10,11 @@ use baton_problem::fix::{Explanation, Fix, explain};
 
 impl RolloutEvaluation<'_> {
     pub(super) fn describe(self, blame: Blame, evidence: &Evidence) -> String {
-        let Self { now, cluster, reports, name, .. } = self;
-        let new_version = self.new_version();
-        let old_version =
-            self.rollout.previous.map(|it| cluster.version_of(it)).unwrap_or_default();
-        let quote = |output: &str| text::shorten(output, SERVICE_OUTPUT_BYTES_MAX);
-        let failed_on =
-            |node, output: &str| format!("{} failed: {}", self.node_name(node), quote(output));
-        match evidence {
-            Evidence::Process { node, output } if blame == Blame::Baseline => format!(
-                "requests have failed, so {} went back to {old_version} for a comparison, and is not ready there: {}",
-                self.node_name(*node),
-                quote(output)
-            ),
-            Evidence::Process { node, output } => failed_on(*node, output),
-            Evidence::Relapse { node, failing, updated } => {
-                let state = reports.describe_service(now, cluster, name, *node);
-                let count = format!("{failing} of the {updated} updated servers");
-                failed_on(
-                    *node,
-                    &format!("{count} were ready, and fail their probe now. This one is {state}"),
-                )
-            }
-            Evidence::CrashLoop { node, count, output } => failed_on(
-                *node,
-                &format!("the release has crashed {count} times, last here: {output}"),
-            ),
-            Evidence::Probes { failure } => {
-                let failure =
-                    failure.as_ref().map(|(node, it)| format!("\n{}", failed_on(*node, it)));
-                format!(
-                    "{SHARED_FAILURE}, so something that they depend on seems to be down. The \
-                     rollout goes on when that is back. A correction can be deployed meanwhile{}",
-                    failure.unwrap_or_default()
-                )
-            }
-            Evidence::Requests { candidate, baseline, is_concurrent, symptom } => {
-                let mut text = format!("{new_version} has failed {candidate} requests, ");
-                text += &match is_concurrent {
-                    true => format!("while {old_version} has failed {baseline}"),
-                    false => format!("and {old_version} had failed {baseline} before"),
-                };
-                text.extend(symptom.map(|it| format!(", counting {}", it.description())));
-                let routes = reports.requests(name).map(|it| &it.routes);
-                text.extend(
-                    routes.map(|it| it.describe_most_failing(second(now), Some(self.candidate()))),
-                );
-                text
-            }
-            Evidence::Route(route) => route.describe(&new_version, Some(&old_version)),
-            Evidence::RealSite { fault } => {
-                format!("{new_version} has failed through the real site: {fault}")
-            }
-            Evidence::Page { path, holder, reference } => format!(
-                "{SHARED_PAGE}: {} on the new instance of {}, and on the one that serves on {}. \
-                 Something that both depend on seems to be down, and the rollout goes on when that \
-                 is back. A correction can be deployed meanwhile. For the cause: ",
-                text::shorten(path, PAGE_BYTES_MAX),
-                self.node_name(*holder),
-                self.node_name(*reference),
-            ),
-            Evidence::Gate { gate, server, finding } => {
-                format!("the gate {gate} failed, as {server} has measured: {}", quote(finding))
-            }
-            Evidence::NoGateResult { gate, reason } => {
-                format!("the gate {gate} has no result: {}", quote(reason))
-            }
-        }
+        self.status().describe(Some(self.rollout), blame, evidence)
+    }
+
+    pub(super) fn new_version(self) -> String {
+        self.status().candidate_version(self.rollout)
     }
 
     pub(super) fn describe_where_to_look(self, evidence: &Evidence) -> String {
@@ -125,15 +59,6 @@ impl RolloutEvaluation<'_> {
             }
             Need::Measurement => return None,
         })
-    }
-
-    pub(super) fn new_version(self) -> String {
-        let version = self.cluster.version_of(self.rollout.release);
-        if self.rollout.is_settings_only() {
-            format!("{version} with the new settings")
-        } else {
-            version
-        }
     }
 
     /// Tells the admin where to find the output that explains a failure of the release.

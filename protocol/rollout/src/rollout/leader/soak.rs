@@ -30,7 +30,7 @@ impl RolloutEvaluation<'_> {
         let arrived = self.group.counted_members().filter(|node| !behind.contains(node));
         let arrived = arrived.filter(|node| self.cluster.permit_in(self.name, *node).is_none());
         let release = self.rollout.release;
-        let serves = |node| self.reports.serves(self.now, self.cluster, self.name, node, release);
+        let serves = |node| self.status().serves(node, release);
         let mut arrived = arrived.peekable();
         if arrived.peek().is_none() || !arrived.all(serves) {
             progress.stop_soaking();

@@ -1,8 +1,8 @@
 //! Turns the cluster state and the health reports into the observations that the guard judges.
 
 use super::{RolloutEvaluation, RolloutProgress};
-use crate::balancer::leader::visits::SharedPageFailure;
 use crate::group::state::MemberState;
+use crate::health::leader::observations::first_second_after;
 use crate::health::report::ServiceCondition;
 use baton_base::id::{GateName, LogIndex, NodeId, ReleaseId};
 use baton_guard::Deployment;
@@ -12,28 +12,26 @@ use baton_guard::trial::{CrashLoop, Processes, Requests, Server, Stakes, Trial};
 use baton_guard::verdict::{Blame, Evidence};
 
 impl<'a> RolloutEvaluation<'a> {
-    pub(crate) fn candidate(self) -> Deployment {
+    pub fn candidate(self) -> Deployment {
         self.group.candidate(self.rollout)
     }
 
     /// Returns what the guard compares with; `None` if the guard is off for this
     /// rollout.
-    pub(crate) fn baseline(self) -> Option<Deployment> {
+    pub fn baseline(self) -> Option<Deployment> {
         let is_on = !self.group.policy.error_guard_off && !self.rollout.skips_error_guard;
-        self.reports
-            .baseline(self.group, self.rollout)
+        self.status()
+            .baseline(self.rollout)
             .filter(|_| is_on && !self.cluster.is_trusted_rollback(self.group))
     }
 
     pub(super) fn trial(self, progress: &mut RolloutProgress) -> Trial<'a> {
-        let Self { now, reports, name, rollout, .. } = self;
-        let page_shared_at = reports.visit_checks(name).and_then(|it| it.shared_at);
-        let shared_at = reports.outage(name).and_then(|it| it.shared_at).max(page_shared_at);
-        let from_second =
-            second(progress.attempt_started_at).max(shared_at.map_or(0, |at| second(at) + 2));
-        let site = reports
-            .site_check(name)
-            .and_then(|it| it.results.assess(from_second, self.has_no_old_server()));
+        let Self { now, rollout, .. } = self;
+        let observed = self.status().observed();
+        let shared_at = observed.and_then(|it| it.outage.shared_at.max(it.page_shared_at));
+        let from_second = second(progress.attempt_started_at).max(first_second_after(shared_at));
+        let site =
+            observed.and_then(|it| it.site.as_ref()?.assess(from_second, self.has_no_old_server()));
         // During a long wait for an approval, a single failure may have any cause.
         let is_moving = rollout.may_start() && !rollout.is_rolling_back();
         Trial {
@@ -51,7 +49,7 @@ impl<'a> RolloutEvaluation<'a> {
                 crash_loop: self.crash_loop(),
             },
             requests: Requests {
-                history: reports.requests(name),
+                history: self.status().requests(),
                 from_second,
                 record: rollout.observations.error_record,
                 broken_baseline: rollout.observations.broken_previous,
@@ -93,8 +91,8 @@ impl<'a> RolloutEvaluation<'a> {
             is_updated: is_counted && self.has_arrived(node, release),
             runs_other_release: service.is_some_and(|it| it.release != Some(release)),
             fails_probe_since: self
-                .reports
-                .outage(self.name)
+                .status()
+                .outage()
                 .and_then(|it| it.failing_since.get(&node).copied()),
             worker_failure: workers.and_then(|it| it.worker_failure.as_deref()),
             has_worker_crashed: workers.is_some_and(|it| it.has_worker_crashed),
@@ -117,10 +115,8 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns a failure that a server reports.
     fn failure(self, progress: &mut RolloutProgress) -> Option<(Blame, Evidence)> {
-        if let Some(SharedPageFailure { path, holder, reference }) =
-            self.shared_page_failure().cloned()
-        {
-            return Some((Blame::Both, Evidence::Page { path, holder, reference }));
+        if let Some(evidence) = self.shared_page_failure() {
+            return Some((Blame::Both, evidence.clone()));
         }
         if let Some(permit) = self.control_permit()
             && let Some(output) = permit.failure()
@@ -143,7 +139,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the evidence of a shared failure, as when a database is down, unless the rollout may
     /// still be its fix.
     pub(super) fn shared_failure(self) -> Option<Evidence> {
-        let outage = self.reports.outage(self.name).filter(|it| it.is_recent(self.now))?;
+        let outage = self.status().outage().filter(|it| it.is_recent(self.now))?;
         let target = self.rollout.target()?;
         let failure =
             self.permits().find_map(|permit| Some((permit.node, permit.failure()?.to_owned())));
@@ -155,8 +151,8 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns a page that fails both on a new instance and on the servers that have repeated the
     /// visit.
-    pub(super) fn shared_page_failure(self) -> Option<&'a SharedPageFailure> {
-        self.reports.visit_checks(self.name)?.shared_failure.as_ref()
+    pub(super) fn shared_page_failure(self) -> Option<&'a Evidence> {
+        self.status().observed()?.shared_page.as_ref()
     }
 
     pub(super) fn observe_gate(self, gate: &'a GateName) -> GateObservation<'a> {
@@ -174,7 +170,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Whether the next step waits for a visit of the real site.
     pub(super) fn awaits_real_site(self) -> bool {
-        self.reports.site_check(self.name).is_some_and(|site_check| site_check.is_awaited(self.now))
+        self.status().observed().is_some_and(|it| it.awaits_visit)
     }
 
     /// Whether a visit in this rollout has found a legitimate reason for more redirects.

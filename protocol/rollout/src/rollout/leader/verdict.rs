@@ -33,10 +33,7 @@ impl RolloutEvaluation<'_> {
                 progress.reset_progress_timer(self.now);
                 None
             }
-            _ if is_blocked_by_page
-                && self.reports.visit_checks(self.name).is_some()
-                && self.reports.has_waited_for_reports(self.now) =>
-            {
+            _ if is_blocked_by_page && self.reports.has_waited_for_reports(self.now) => {
                 Some(self.decision_with(RolloutVerdict::Unblock))
             }
             Verdict::Fail(blame, evidence) => {
@@ -131,7 +128,7 @@ impl RolloutEvaluation<'_> {
     /// Whether a server without the release has only just begun to fail, so that the failure may
     /// turn out to be shared.
     fn is_failure_spreading(self) -> bool {
-        let failing = self.reports.outage(self.name).into_iter().flat_map(|it| &it.failing_since);
+        let failing = self.status().outage().into_iter().flat_map(|it| &it.failing_since);
         let mut recent_failures =
             failing.filter(|(_, since)| self.now.since(**since) < SHARED_FAILURE_TIMEOUT);
         recent_failures.any(|(node, _)| {
