@@ -14,10 +14,10 @@ use baton_api::view::MaintenanceState;
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::GroupName;
 use baton_host::daemon;
+use baton_operations::preview::ChangePreview;
 use baton_provision::conversion::{
     ConversionProposal, ConversionTarget, ServiceConverter, hand_port_to_group,
 };
-use baton_rollout::group::preview::ChangePreview;
 use baton_rollout::maintenance::state::WorkState;
 use baton_service::adopted::changes::local_config;
 use baton_source::definition::current_spec;

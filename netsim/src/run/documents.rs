@@ -10,6 +10,7 @@ use baton_base::id::NodeName;
 use baton_base::slot::{SideBySide, Slot};
 use baton_document::GroupDocument;
 use baton_document::ports::slot_ports;
+use baton_operations::preview::preview;
 use baton_protocol::node::Operation;
 use baton_traffic::balancer::ports::Ports;
 
@@ -20,9 +21,9 @@ use crate::engine::event::Host;
 use crate::engine::world::World;
 use baton_agent::reloads::ReloadQueue;
 use baton_document::definition::ServiceLayout;
+use baton_operations::preview::{ChangePreview, ServerPreflight};
 use baton_operations::workflow::document_change::{ChangeObservation, ChangeTurn};
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
-use baton_rollout::group::preview::{ChangePreview, ServerPreflight};
 
 /// Average number of polls between two changes.
 const POLLS_PER_CHANGE: u64 = 40;
@@ -195,5 +196,5 @@ fn remaining_work(world: &World) -> Option<ChangePreview> {
         };
         Some((machine.config.node, preflight))
     });
-    cluster.preview(&replacement, &responses.collect_map()).ok()
+    preview(cluster, &replacement, &responses.collect_map()).ok()
 }

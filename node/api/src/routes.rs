@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_operations::deploy_queue::QueueTicket;
-use baton_rollout::group::preview::ChangePreview;
+use baton_operations::preview::ChangePreview;
 use baton_rollout::log::signed_command::ExternallySignedCommand;
 use hyper::Method;
 use serde::Deserialize;

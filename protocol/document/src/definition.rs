@@ -188,7 +188,7 @@ impl GroupDefinition {
         self.domains.as_ref().is_some_and(|domains| !domains.names.is_empty())
     }
 
-    pub fn check_default_server(&self) -> Result<(), String> {
+    pub(crate) fn check_default_server(&self) -> Result<(), String> {
         match self.site.default_server && (self.has_domains() || self.external_balancer.is_some()) {
             true => {
                 Err("default_server under [site] is for a group without domains and without behind"

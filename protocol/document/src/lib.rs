@@ -3,9 +3,10 @@
 //!
 //! - [`policy`] and [`site`]: its tables; [`activation`]: its directory and command
 //! - [`values`]: parsing of their values; `text`: TOML and diffs
-//! - [`definition`]: the form in which the log stores it
+//! - [`definition`]: the form in which the log stores it; [`balancer_rules`]: what its balancers demand
 
 pub mod activation;
+pub mod balancer_rules;
 pub mod definition;
 pub mod policy;
 pub mod ports;

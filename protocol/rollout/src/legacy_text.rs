@@ -33,10 +33,6 @@ pub const SWITCHING: &str = "switching its files";
 /// Text in the step of a drain that has waited for open connections for a while.
 pub const WAITS_FOR_CONNECTIONS: &str = "open connections get up to";
 
-/// Text after the state of a server that HAProxy's own check has taken down. The result of that
-/// check follows.
-pub const FAILS_CHECK: &str = ", by its check: ";
-
 /// Text in the rejection from a balancer whose log does not, or not yet, contain the command that
 /// makes it a balancer of the group.
 pub const NOT_ASSIGNED: &str = "has named it as a balancer of";
@@ -67,11 +63,6 @@ pub fn parse_step(text: &str) -> ParsedStep<'_> {
         cause: cause.and_then(|(_, rest)| Some(rest.rsplit_once(')')?.0)),
         left_open,
     }
-}
-
-/// Whether a report says that HAProxy's own check has taken a server down.
-pub fn fails_check(state: &str) -> bool {
-    state.contains(FAILS_CHECK)
 }
 
 /// Whether a balancer has rejected its setup because its log lacks the operator command.

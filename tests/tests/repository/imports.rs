@@ -139,3 +139,23 @@ fn replicated_state_imports_neither_the_leader_nor_the_agent() {
         assert_eq!(imports.iter().find(has_role), None, "{file}");
     }
 }
+
+#[test]
+fn the_files_of_the_rollout_crate_have_no_cycle() {
+    let mut graph = file_graph("protocol/rollout/src/");
+    assert_eq!(in_cycles(graph.clone()), Graph::new());
+    graph.get_mut("group::state").unwrap().insert("state".to_owned());
+    assert!(in_cycles(graph).contains_key("state"), "a cycle would be seen");
+}
+
+#[test]
+fn the_rollout_crate_knows_no_web_server() {
+    let sources = files(".rs")
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("protocol/rollout/src/") && !path.contains("/tests"));
+    for (path, text) in sources {
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_lowercase();
+        let word = ["nginx", "haproxy", "cookie"].into_iter().find(|it| product.contains(it));
+        assert_eq!(word, None, "{path}");
+    }
+}

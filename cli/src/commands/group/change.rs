@@ -13,7 +13,7 @@ use baton_api::shell::{self, suggest};
 use baton_api::view::{GroupView, MeshStatus};
 use baton_base::id::{GroupName, ServiceName};
 use baton_document::GroupDocument;
-use baton_rollout::group::preview::ChangePreview;
+use baton_operations::preview::ChangePreview;
 
 use super::options::DocumentOptions;
 use super::policy_options::PolicyOptions;

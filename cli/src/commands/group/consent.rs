@@ -4,7 +4,7 @@ use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::id::NodeName;
-use baton_rollout::group::preview::{ChangePreview, RemovedItem};
+use baton_operations::preview::{ChangePreview, RemovedItem};
 use baton_traffic::site::snippets::ConfigSnippets;
 
 use super::change::{ChangeProposal, GroupChange};

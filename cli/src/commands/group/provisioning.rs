@@ -12,8 +12,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_document::GroupDocument;
 use baton_document::definition::GroupKind;
+use baton_operations::preview::RemovedItem;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
-use baton_rollout::group::preview::RemovedItem;
 use baton_traffic::site::snippets::ConfigSnippets;
 
 use super::builder;

@@ -17,11 +17,11 @@ use baton_api::wait::{Unmet, observe_until, wait_until};
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
+use baton_operations::preview::ChangePreview;
 use baton_operations::workflow::document_change::{
     ADJUST_TIMEOUT, ChangeObservation, ChangeTurn, arrival_blocker,
 };
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
-use baton_rollout::group::preview::ChangePreview;
 use baton_rollout::log::command::RolloutOperation;
 
 use super::change::ChangeProposal;

@@ -16,8 +16,8 @@ use baton_base::id::NodeName;
 use baton_document::GroupDocument;
 use baton_document::definition::GroupKind;
 use baton_document::policy::PolicyChange;
+use baton_operations::preview::ChangePreview;
 use baton_provision::document::{self, retry_conflicts};
-use baton_rollout::group::preview::ChangePreview;
 
 use super::change::{ChangeProposal, ChangeSource, GroupChange, check_frontend};
 use super::consent::join_names;

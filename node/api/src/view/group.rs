@@ -14,6 +14,7 @@ use baton_document::policy::freeze::FreezeWindow;
 use baton_document::policy::{OnFailure, Policy, RolloutStrategy};
 use baton_guard::alarm::AlarmKind;
 use baton_guard::alarm::cause::AlarmCause;
+use baton_operations::monitor::alarm_advice::explain_alarm;
 use baton_problem::fix;
 use baton_problem::fix::Fix;
 use baton_protocol::node::Node;
@@ -269,7 +270,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         });
         let stopped = switched_off.collect_map();
         let alarms = group.health.alarms.iter().map(|alarm| {
-            let (text, fixes) = cluster.explain_alarm(group_name, group, alarm);
+            let (text, fixes) = explain_alarm(cluster, group_name, group, alarm);
             (*alarm.0, AlarmView { text, cause: alarm.1.cause.map(AlarmCauseView::from), fixes })
         });
         let alarms = alarms.collect_map();

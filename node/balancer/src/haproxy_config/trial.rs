@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use baton_base::slot::Slot;
-use baton_rollout::legacy_text;
+use baton_traffic::balancer::reading;
 use baton_traffic::balancer::reading::AgentCheckState;
 
 use crate::haproxy_checks::{CheckedServer, HealthSnapshot};
@@ -156,7 +156,7 @@ impl ReloadTrial<'_> {
             }
             // The agent itself takes an empty slot down. So this service should get requests,
             // provided that the group has a release.
-            _ if legacy_text::fails_check(&status.state) && self.view.has_process.is_some() => {
+            _ if reading::fails_check(&status.state) && self.view.has_process.is_some() => {
                 Some(format!("{name} is {}, so HAProxy sends nothing to it", status.state))
             }
             _ => None,

@@ -8,7 +8,7 @@ use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::GroupView;
 use baton_host::config::BalancerKind;
-use baton_rollout::legacy_text;
+use baton_traffic::balancer::reading;
 
 /// Topic of the problem that a balancer cannot be read.
 pub const UNREADABLE: &str = "unreadable";
@@ -70,7 +70,7 @@ pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Pro
     });
     let problem =
         ProblemKind::Balancer.for_server(server, format!("the service is ready, but {reason}"));
-    legacy_text::fails_check(reason).then(|| {
+    reading::fails_check(reason).then(|| {
         problem
             .in_group(&group.name)
             .with_topic("check")

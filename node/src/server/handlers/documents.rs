@@ -11,8 +11,8 @@ use baton_api::wait::{require, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_document::policy::RolloutStrategy;
+use baton_operations::preview::ChangePreview;
 use baton_protocol::node::{Operation, OperationError};
-use baton_rollout::group::preview::ChangePreview;
 use baton_rollout::log::event::CommandRejection;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
@@ -108,11 +108,12 @@ pub(crate) async fn replace(
     let (name, policy) = (replacement.group.clone(), replacement.policy.clone());
     let command = Box::new(replacement.clone().into());
     let has_balancers = !replacement.definition.balancers.is_empty();
-    let mut preview =
-        inspect(&node, move |node_state, _| node_state.cluster().preview(&replacement, &responses))
-            .await?
-            .0
-            .map_err(to_api_error)?;
+    let mut preview = inspect(&node, move |node_state, _| {
+        baton_operations::preview::preview(node_state.cluster(), &replacement, &responses)
+    })
+    .await?
+    .0
+    .map_err(to_api_error)?;
     if dry_run {
         // Only the leader knows the gates and the balancers.
         let query =

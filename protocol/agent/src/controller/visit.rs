@@ -29,7 +29,7 @@ use baton_base::{mutant, text};
 use baton_rollout::group::state::MemberState;
 use baton_rollout::health::report::ServiceCondition;
 use baton_rollout::legacy_text::FAILING_VISIT;
-use baton_traffic::visit::comparison::{VisitAssessment, VisitComparison};
+use baton_traffic::visit::comparison::{Fault, VisitComparison};
 use baton_traffic::visit::{
     BASELINE_RESPONSE_TIMEOUT, BalancerSite, NEW_RESPONSE_TIMEOUT, VisitMessage, VisitReport,
     VisitRequest, VisitResponse, VisitResult, VisitRule,
@@ -55,7 +55,7 @@ pub(super) enum VisitState {
     #[default]
     Pending,
     /// The last visit has found faults.
-    Doubted { assessment: VisitAssessment, scope: FailureScope, retry_at: Instant },
+    Doubted { faults: Vec<Fault>, scope: FailureScope, retry_at: Instant },
     /// The process may have users since this time.
     Passed(Instant),
     /// The release has failed, for this reason.
@@ -181,8 +181,8 @@ impl InstanceVisits {
     /// Returns the step of a service that waits for this instance.
     pub(super) fn describe_step(&self) -> String {
         match &self.state {
-            VisitState::Doubted { assessment: verdict, .. } => {
-                format!("{FAILING_VISIT} ({})", summarize(&verdict.faults).join("; "))
+            VisitState::Doubted { faults, .. } => {
+                format!("{FAILING_VISIT} ({})", summarize(faults).join("; "))
             }
             _ => "being visited".to_owned(),
         }
@@ -219,14 +219,14 @@ impl ServiceController {
         match &visits.state {
             _ if !self.assignment.is_joining || self.active.ready_since().is_none() => None,
             VisitState::Passed(_) => None,
-            VisitState::Doubted { assessment, scope: FailureScope::LocalSince(_), .. } => {
-                let faults = summarize(&assessment.faults).join("; ");
+            VisitState::Doubted { faults, scope: FailureScope::LocalSince(_), .. } => {
+                let faults = summarize(faults).join("; ");
                 Some(ServiceCondition::Unready {
                     reason: format!("{faults}, and works on another server"),
                 })
             }
-            VisitState::Doubted { assessment, scope: FailureScope::Alone, .. } => {
-                Some(ServiceCondition::Unready { reason: summarize(&assessment.faults).join("; ") })
+            VisitState::Doubted { faults, scope: FailureScope::Alone, .. } => {
+                Some(ServiceCondition::Unready { reason: summarize(faults).join("; ") })
             }
             _ => Some(ServiceCondition::Moving { step: visits.describe_step() }),
         }
@@ -401,7 +401,7 @@ impl ServiceController {
         });
         let front_page = BalancerSite::front_page_of(self.assignment.site.as_ref()).to_owned();
         self.fails_first_front_page(began_at, &result, &front_page).then(|| VisitState::Doubted {
-            assessment: VisitAssessment::default(),
+            faults: Vec::new(),
             scope: FailureScope::Unknown,
             retry_at: context.now.after(RETRY_DELAY * 2),
         })
@@ -443,7 +443,7 @@ impl ServiceController {
             !self.visits.served_by_site.contains(&resource.path)
                 && !intended.is_some_and(|intended| resource.is_intended(intended))
         });
-        let mut assessment = comparison.evaluate(&filtered_result);
+        let (faults, mut warnings) = comparison.evaluate(&filtered_result);
         if self.assignment.is_joining
             && let Some(state) =
                 doubt_about_new_server(context.now, &instance.visits.state, &filtered_result)
@@ -454,7 +454,7 @@ impl ServiceController {
             && self.assignment.mixes_files
             && spec.assets.is_empty()
         {
-            assessment.warnings.splice(
+            warnings.splice(
                 ..0,
                 comparison.renamed_file_warning(
                     result,
@@ -463,11 +463,13 @@ impl ServiceController {
                 ),
             );
         }
-        if assessment.faults.is_empty() {
-            let warnings = summarize(&assessment.warnings);
+        if faults.is_empty() {
+            let warnings = summarize(&warnings);
             self.visits.warnings = self.assignment.last_rollout.map(|it| (it, warnings));
-            self.visits.redirects_since =
-                self.assignment.last_rollout.filter(|_| assessment.redirects_more);
+            self.visits.redirects_since = self
+                .assignment
+                .last_rollout
+                .filter(|_| comparison.redirects_more(&filtered_result));
             self.visits.lacks_page = result.front_page_status().is_none_or(|status| status == 429);
             self.visits.broken_on_arrival = result.broken_pages();
             return VisitState::Passed(if permit.is_some() { context.now } else { Instant::ZERO });
@@ -476,7 +478,7 @@ impl ServiceController {
             VisitState::Doubted { scope: local_scope @ FailureScope::LocalSince(_), .. } => {
                 local_scope
             }
-            _ if assessment.failing_pages.is_empty() => FailureScope::LocalSince(context.now),
+            _ if Fault::failing_pages(&faults).is_empty() => FailureScope::LocalSince(context.now),
             VisitState::Doubted { scope: blame, .. } => blame,
             _ => FailureScope::Unknown,
         };
@@ -492,8 +494,7 @@ impl ServiceController {
         };
         match scope {
             FailureScope::LocalSince(since) if began_at >= since.after(grace_period) => {
-                let reason =
-                    format!("{}\n{}", summarize(&assessment.faults).join("; "), result.output);
+                let reason = format!("{}\n{}", summarize(&faults).join("; "), result.output);
                 let (reason, tried_secs) = (reason.trim_end(), context.now.since(since).as_secs());
                 let reason = format!(
                     "{reason}\nbaton has tried for {tried_secs} s. If this answer is meant, name it in `intended` under [ready], or use --no-error-guard"
@@ -501,13 +502,11 @@ impl ServiceController {
                 VisitState::Failed(text::shorten(&reason, REASON_BYTES_MAX))
             }
             FailureScope::Shared => VisitState::Doubted {
-                assessment,
+                faults,
                 scope,
                 retry_at: context.now.after(SHARED_RETRY_DELAY),
             },
-            _ => {
-                VisitState::Doubted { assessment, scope, retry_at: context.now.after(RETRY_DELAY) }
-            }
+            _ => VisitState::Doubted { faults, scope, retry_at: context.now.after(RETRY_DELAY) },
         }
     }
 
@@ -575,8 +574,8 @@ impl ServiceController {
     pub(super) fn visit_report(&self) -> VisitReport {
         let new_visits = self.new_instance().map(|it| &it.visits);
         let (failing_pages, missing_files) = match new_visits.map(|it| &it.state) {
-            Some(VisitState::Doubted { assessment: verdict, .. }) => {
-                (verdict.failing_pages.clone(), verdict.missing_files.clone())
+            Some(VisitState::Doubted { faults, .. }) => {
+                (Fault::failing_pages(faults), Fault::missing_files(faults))
             }
             _ => Default::default(),
         };
@@ -607,22 +606,24 @@ fn doubt_about_new_server(
         VisitState::Doubted { scope, .. } => *scope,
         _ => FailureScope::Unknown,
     };
-    let failing_pages = visit.broken_pages();
-    if failing_pages.is_empty() || scope == FailureScope::Shared {
+    let broken_pages = visit.resources.iter().filter(|it| it.is_broken_page());
+    let faults = Vec::from_iter(
+        broken_pages.map(|it| Fault { resource: it.clone(), description: it.to_string() }),
+    );
+    if faults.is_empty() || scope == FailureScope::Shared {
         return None;
     }
-    let broken = visit.resources.iter().filter(|resource| failing_pages.contains(&resource.path));
-    let faults = broken.map(ToString::to_string).collect();
-    let assessment = VisitAssessment { faults, failing_pages, ..VisitAssessment::default() };
     let delay = if scope == FailureScope::Unknown { RETRY_DELAY } else { SHARED_RETRY_DELAY };
-    Some(VisitState::Doubted { assessment, scope, retry_at: now.after(delay) })
+    Some(VisitState::Doubted { faults, scope, retry_at: now.after(delay) })
 }
 
 /// Returns the first few problems, followed by a count of the rest.
-fn summarize(problems: &[String]) -> Vec<String> {
+fn summarize(problems: &[impl ToString]) -> Vec<String> {
     let omitted_count = problems.len().saturating_sub(PROBLEMS_MAX);
-    let first_problems =
-        problems.iter().take(PROBLEMS_MAX).map(|it| text::shorten(it, PROBLEM_BYTES_MAX));
+    let first_problems = problems
+        .iter()
+        .take(PROBLEMS_MAX)
+        .map(|it| text::shorten(&it.to_string(), PROBLEM_BYTES_MAX));
     first_problems
         .chain(
             (omitted_count > 0)

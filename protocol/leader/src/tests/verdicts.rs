@@ -11,6 +11,7 @@ use baton_base::rng::Rng;
 use baton_guard::alarm::cause::AlarmCause;
 use baton_guard::request_counts::{Details, RequestCount};
 use baton_guard::routes::counts::{RequestOutcome, RouteCount};
+use baton_operations::monitor::alarm_advice::explain_alarm;
 use baton_rollout::health::report::{HealthReport, ServiceCondition, ServiceReport};
 use baton_rollout::health::state::CrashReport;
 use baton_rollout::log::command::{CloseProof, ClusterCommand, RolloutOperation};
@@ -360,7 +361,7 @@ impl Shop {
         let TestCluster { cluster, group: name, .. } = &self.leader.mesh;
         let group = &cluster.groups()[name];
         let explain = |alarm| {
-            let (text, fixes) = cluster.explain_alarm(name, group, alarm);
+            let (text, fixes) = explain_alarm(cluster, name, group, alarm);
             (alarm.1.cause, baton_problem::fix::explain(text).with_fixes(fixes).text)
         };
         group.health.alarms.iter().map(explain).collect()

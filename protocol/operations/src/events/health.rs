@@ -1,6 +1,7 @@
 //! Events about the health of services: crashes, alarms, and certificate problems.
 
 use super::event::{EventKind, MonitorEvent};
+use crate::monitor::alarm_advice::explain_alarm;
 use baton_base::id::{GroupName, LogIndex};
 use baton_guard::alarm::AlarmKind;
 use baton_rollout::group::state::Group;
@@ -16,7 +17,7 @@ pub(super) fn observe(cluster: &ClusterState, last_seen_index: LogIndex) -> Vec<
         events.extend(certificate_events(cluster, (name, group), last_seen_index));
         for (kind, alarm) in group.health.alarms.iter().filter(|(_, it)| it.index > last_seen_index)
         {
-            let (text, fixes) = cluster.explain_alarm(name, group, (kind, alarm));
+            let (text, fixes) = explain_alarm(cluster, name, group, (kind, alarm));
             let detail = Some(baton_problem::fix::explain(&text).with_fixes(fixes).text);
             let (kind, description) = match kind {
                 AlarmKind::SharedFailure => {

@@ -6,6 +6,7 @@
 //! - [`followers`] decides when a follower counts as lost.
 //! - [`claims`] lets only one node send a notification, although many have the same destination.
 
+pub mod alarm_advice;
 pub mod claims;
 pub mod followers;
 pub mod machine;

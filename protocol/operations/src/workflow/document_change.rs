@@ -7,8 +7,8 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{WorkflowBlocker, WorkflowProgress, WorkflowStep};
+use crate::preview::ChangePreview;
 use baton_base::id::NodeName;
-use baton_rollout::group::preview::ChangePreview;
 
 /// How long the daemons may take to restart and to move their idle slots (where the next release
 /// starts) to a new port, and the balancers to follow.

@@ -6,15 +6,12 @@ use crate::group::state::Group;
 use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, LogIndex, NodeId};
+use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::UnixTime;
 use baton_document::policy::RolloutStrategy;
 use baton_traffic::balancer::config_warning::BalancerConfigWarning;
 use baton_traffic::balancer::external::ExternalBalancer;
-use baton_traffic::balancer::state::{
-    BalancerCommand, CERTIFICATE_PROBLEM_BYTES_MAX, CertificateReport, CertificateState,
-};
-use baton_traffic::site::certificate::Urgency;
+use baton_traffic::balancer::state::BalancerCommand;
 use baton_traffic::site::domain::Domain;
 
 impl Group {
@@ -28,12 +25,12 @@ impl Group {
         self.settings.definition.as_ref().is_some_and(|definition| definition.has_balancer_site())
     }
 
-    /// Returns the external balancer, if the group has one. Each server then runs its own nginx.
+    /// Returns the external balancer, if the group has one. Each server then runs its own balancer.
     pub fn external_balancer(&self) -> Option<&ExternalBalancer> {
         self.settings.definition.as_ref()?.external_balancer.as_ref()
     }
 
-    /// Returns the watchers whose balancers serve the whole group. An nginx that serves only its
+    /// Returns the watchers whose balancers serve the whole group. A balancer that serves only its
     /// own server counts as that server.
     pub fn shared_watchers(&self) -> impl Iterator<Item = NodeId> + Clone {
         self.watchers.iter().copied().filter(|_| self.external_balancer().is_none())
@@ -68,8 +65,17 @@ impl ClusterState {
                 self.group_mut(group)?.balancers.lost.clear();
                 Ok(vec![ClusterEvent::GroupChanged(group.clone())])
             }
-            BalancerCommand::Certificates(group, report) => {
-                self.record_certificates(entry, (group, by), report).map(|()| Vec::new())
+            BalancerCommand::Certificates(name, report) => {
+                let group = self.group_mut(name)?;
+                if !group.lists_balancer(by)
+                    || report.domains.keys().any(|it| !group.domains().contains(it))
+                {
+                    return Err(CommandRejection::InvalidState(format!(
+                        "{name} has other balancers or domains"
+                    )));
+                }
+                group.balancers.record(entry, by, report).map_err(CommandRejection::Limit)?;
+                Ok(Vec::new())
             }
         }
     }
@@ -96,38 +102,6 @@ impl ClusterState {
                 self.node_name(node)
             ))),
         }
-    }
-
-    fn record_certificates(
-        &mut self,
-        entry: (LogIndex, UnixTime),
-        (name, node): (&GroupName, NodeId),
-        report: &CertificateReport,
-    ) -> Result<(), CommandRejection> {
-        let group = self.group_mut(name)?;
-        if !group.lists_balancer(node)
-            || report.domains.keys().any(|it| !group.domains().contains(it))
-        {
-            return Err(CommandRejection::InvalidState(format!(
-                "{name} has other balancers or domains"
-            )));
-        }
-        let mut problems = report.domains.values().filter_map(|it| it.problem.as_ref());
-        if problems.any(|(_, message)| message.len() > CERTIFICATE_PROBLEM_BYTES_MAX) {
-            return Err(CommandRejection::Limit(format!(
-                "a text has at most {CERTIFICATE_PROBLEM_BYTES_MAX} bytes"
-            )));
-        }
-        let certificates = group.balancers.certificates.entry(node).or_default();
-        for (domain, state) in &report.domains {
-            let previous_urgency =
-                certificates.report.domains.get(domain).and_then(CertificateState::urgency);
-            if state.urgency() > previous_urgency.max(Some(Urgency::Awaited)) {
-                certificates.escalated_at.insert(domain.clone(), entry);
-            }
-        }
-        certificates.report = report.clone();
-        Ok(())
     }
 }
 
@@ -163,6 +137,9 @@ mod tests {
     use crate::tests::{TestCluster, node};
     use baton_base::id::Incarnation;
     use baton_document::definition::{GroupDefinition, GroupDomains};
+    use baton_traffic::balancer::state::CertificateReport;
+    use baton_traffic::balancer::state::CertificateState;
+    use baton_traffic::site::certificate::Urgency;
 
     fn shop() -> Domain {
         "shop.example".parse().unwrap()

@@ -84,14 +84,7 @@ impl ClusterState {
                 "a group has at most {WATCHERS_MAX} balancers"
             )));
         }
-        definition.check_default_server().map_err(CommandRejection::InvalidState)?;
-        if definition.site.affinity && definition.external_balancer.is_some() {
-            return Err(CommandRejection::InvalidState(
-                "affinity is for nginx and HAProxy. Behind a cloud's balancer, turn on its sticky sessions"
-                    .to_owned(),
-            ));
-        }
-        definition.site.check().map_err(CommandRejection::InvalidState)
+        definition.check_site().map_err(CommandRejection::InvalidState)
     }
 
     /// Checks that the join tokens of the listed servers allow them to take part in the group.

@@ -25,21 +25,18 @@ impl ClusterState {
         self.groups.get(name).map_or(0, |group| group.settings.edits.generation)
     }
 
-    pub(crate) fn group_or_default(&self, name: &GroupName) -> Group {
+    pub fn group_or_default(&self, name: &GroupName) -> Group {
         self.groups.get(name).cloned().unwrap_or_else(Group::new)
     }
 
-    pub(crate) fn names_of<'a>(
-        &self,
-        nodes: impl IntoIterator<Item = &'a NodeId>,
-    ) -> BTreeSet<NodeName> {
+    pub fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<NodeName> {
         nodes
             .into_iter()
             .filter_map(|node| Some(self.members.get(node)?.name.clone()))
             .collect_set()
     }
 
-    pub(crate) fn build_document(
+    pub fn build_document(
         &self,
         name: &GroupName,
         definition: &GroupDefinition,

@@ -6,7 +6,6 @@ pub mod definition;
 mod document;
 pub(crate) mod leader;
 pub mod log_access;
-pub mod preview;
 pub mod removal;
 mod replacement;
 mod server_removal;

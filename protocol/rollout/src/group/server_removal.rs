@@ -18,7 +18,7 @@ use baton_document::definition::GroupDefinition;
 
 impl Group {
     /// Returns the definition without the servers that are about to leave.
-    pub(crate) fn desired_definition(&self) -> GroupDefinition {
+    pub fn desired_definition(&self) -> GroupDefinition {
         let definition = self.settings.definition.clone().unwrap_or_default();
         GroupDefinition {
             servers: &definition.servers - &self.settings.edits.leaving,

@@ -58,7 +58,7 @@ pub struct Group {
     /// Definition, variables and secrets.
     #[serde(with = "Field::<4>")]
     pub settings: ReplicatedSettings,
-    /// Balancers that are off or lost, and the certificates of each.
+    /// Balancers that are off or lost, and what each has reported on its sites.
     #[serde(with = "Field::<5>")]
     pub balancers: Balancers,
     /// Only the previous release reads this. Every group protects its databases.

@@ -1,12 +1,9 @@
 //! Tests of parsing, validating and applying group documents.
 
-use core::time::Duration;
-
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use proptest::test_runner::RngSeed;
 
-use super::preview::{RemovedItem, ServerPreflight};
 use super::suspension::SuspensionCommand;
 use crate::log::command::{CloseProof, ClusterCommand};
 use crate::log::event::CommandRejection;
@@ -18,7 +15,6 @@ use crate::tests::{TestCluster, key, node, test_signer};
 use crate::worker::apply::LeaseChange;
 use baton_base::id::Incarnation;
 use baton_document::GroupDocument;
-use baton_document::policy::PolicyChange;
 use baton_mesh::trust::credential::{Rights, Scope, Signer};
 
 #[test]
@@ -122,28 +118,6 @@ fn parse_error_names_the_line() {
 }
 
 #[test]
-fn overwriting_another_admins_change_is_detected() {
-    let mut mesh = TestCluster::with_shop();
-    let mut file = mesh.cluster.document(&mesh.group);
-    let overwrites = |mesh: &TestCluster, file: &GroupDocument| {
-        mesh.cluster.preview(&mesh.replacement_for(file).unwrap(), &[].into()).unwrap().overwrites
-    };
-    for path in ["a", "b"] {
-        file.persist.insert(path.to_owned());
-        assert!(!overwrites(&mesh, &file), "the file has made each change since it was printed");
-        mesh.apply(&file).unwrap();
-    }
-    let late = mesh.replacement_for(&file).unwrap();
-    let change = PolicyChange { soak: Some(Duration::from_secs(1)), ..PolicyChange::default() };
-    mesh.submit_ok(
-        1,
-        ClusterCommand::SetGroup { group: mesh.group.clone(), change, person: "bob".to_owned() },
-    );
-    assert!(overwrites(&mesh, &file));
-    assert!(matches!(mesh.submit_replacement(&late), Err(CommandRejection::Stale(_))));
-}
-
-#[test]
 fn each_changed_field_needs_its_right() {
     let mut mesh = TestCluster::with_shop();
     mesh.apply(&read("name = 'blog'\nbalancers = 'n1'\ndomains = 'blog.example'")).unwrap();
@@ -159,31 +133,6 @@ fn each_changed_field_needs_its_right() {
             && !may("'n1'", "'n2'")
             && !may("port", "builder = 'n1'\nport")
             && !may("shop.", "blog.")
-    );
-}
-
-#[test]
-fn a_domain_moves_in_one_entry_but_not_to_a_group_without_a_release() {
-    let mut mesh = TestCluster::with_shop();
-    let blog = "name = 'blog'\nbalancers = 'n1'\ndomains = 'blog.example'";
-    mesh.apply(&read(blog)).unwrap();
-    assert!(
-        mesh.apply(&read(&blog.replace("blog.", "shop.")))
-            .unwrap_err()
-            .to_string()
-            .contains("no release")
-    );
-    let replacement = mesh
-        .replacement_for(&read(&SHOP.replace("shop.example", "shop.example,blog.example")))
-        .unwrap();
-    assert!(matches!(
-        mesh.cluster.preview(&replacement, &[].into()).unwrap().removals[..],
-        [RemovedItem::TakenDomain(..)]
-    ));
-    mesh.submit_replacement(&replacement).unwrap();
-    assert_eq!(
-        Vec::from_iter(mesh.cluster.groups().values().map(|group| group.domains().len())),
-        [0, 2]
     );
 }
 
@@ -256,26 +205,6 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
     );
     mesh.apply(&read(SHOP)).unwrap();
     assert_eq!(mesh.cluster.check_joinable(&group, node(3)), Ok(()));
-}
-
-#[test]
-fn blue_green_is_refused_if_no_server_would_have_two_ports() {
-    let mesh = TestCluster::with_shop();
-    let replacement = mesh
-        .replacement_for(&read(&format!(
-            "{SHOP}second_port = 8001\npolicy.strategy = 'blue-green'"
-        )))
-        .unwrap();
-    let adopted = [1, 2, 3].map(|number| {
-        (node(number), ServerPreflight { is_adopted: true, ..ServerPreflight::default() })
-    });
-    assert!(
-        mesh.cluster
-            .preview(&replacement, &adopted.into())
-            .unwrap_err()
-            .to_string()
-            .contains("An adopted unit")
-    );
 }
 
 const MODELS: &str = "name = 'web'\ndirectory = '/srv/model/'\nactivate = 'load'\n";

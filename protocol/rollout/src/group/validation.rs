@@ -8,14 +8,11 @@ use crate::settings::command::ReplaceDocument;
 use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
+use baton_document::balancer_rules::check_new_name;
 use baton_document::definition::GroupDefinition;
 use baton_document::policy::cap::CapError;
 use baton_document::ports::slot_ports;
 use baton_traffic::site::domain::Domain;
-
-/// Advice for moving between two kinds of balancer without dropping traffic.
-const SINGLE_PORT_ADVICE: &str =
-    "First remove the second port, and let your own balancer send to the service's port";
 
 fn reject_if(condition: bool, reason: impl FnOnce() -> String) -> Result<(), CommandRejection> {
     if condition { Err(CommandRejection::InvalidState(reason())) } else { Ok(()) }
@@ -29,12 +26,8 @@ impl ClusterState {
         if replacement.expected_generation != generation {
             return Err(CommandRejection::Stale(Generation(generation)));
         }
-        let twin =
-            self.groups.keys().find(|other| other.as_str().eq_ignore_ascii_case(name.as_str()));
-        if let Some(twin) = twin.filter(|_| !self.groups.contains_key(name)) {
-            return Err(CommandRejection::InvalidState(format!(
-                "the mesh has the group {twin}, and nginx could not tell {name} from it. Choose another name"
-            )));
+        if !self.groups.contains_key(name) {
+            check_new_name(name, self.groups.keys()).map_err(CommandRejection::InvalidState)?;
         }
         let group = self.group_or_default(name);
         if replacement.policy != group.policy {
@@ -97,7 +90,7 @@ impl ClusterState {
     }
 
     /// Returns the domains of a definition that other groups have on its balancers.
-    pub(crate) fn domains_of_other_groups(
+    pub fn domains_of_other_groups(
         &self,
         name: &GroupName,
         new: &GroupDefinition,
@@ -151,15 +144,8 @@ impl ClusterState {
                     "{ownership_text}, and {name} has no release for its users. Create {name} without the domain, deploy to it, and then add the domain"
                 )
             })?;
-            reject_if(
-                owner_definition.domains.is_some_and(|domains| domains.has_own_certificate)
-                    && !domains.has_own_certificate,
-                || {
-                    format!(
-                        "{ownership_text} with a certificate of your own. To move both, add --certificate FILE"
-                    )
-                },
-            )?;
+            (owner_definition.domains.unwrap_or_default().check_move(domains, &ownership_text))
+                .map_err(CommandRejection::InvalidState)?;
         }
         Ok(())
     }
@@ -200,18 +186,8 @@ impl ClusterState {
     ) -> Result<(), CommandRejection> {
         let has_two_ports = group.members.values().any(|member| member.ports.has_second_port())
             || new.layout.second_port.is_some();
-        reject_if(
-            old.external_balancer.is_some()
-                && new.external_balancer.is_none()
-                && (has_two_ports
-                    || !new.balancers.is_empty()
-                    || old.layout.port != new.layout.port),
-            || {
-                format!(
-                    "each server's own nginx leads the users of {name} to the slot in use. {SINGLE_PORT_ADVICE}. Then remove behind alone"
-                )
-            },
-        )?;
+        old.check_local_balancer(name, new, has_two_ports)
+            .map_err(CommandRejection::InvalidState)?;
         reject_if(
             !old.balancers.is_empty()
                 && new.balancers.is_empty()

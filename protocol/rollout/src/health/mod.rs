@@ -1,6 +1,5 @@
 //! The health of services: what each node [reports](report), and what the leader records.
 
-mod advice;
 mod apply;
 pub mod leader;
 pub mod report;

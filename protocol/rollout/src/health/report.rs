@@ -61,7 +61,7 @@ pub struct HealthReport {
     /// The local balancer's site for each group that it reaches by HTTP.
     #[serde(with = "Field::<5>")]
     pub sites: BTreeMap<GroupName, BalancerSite>,
-    /// Groups whose local nginx site is still the one that baton 0.5 set up.
+    /// Groups whose local site is still the one that baton 0.5 set up.
     #[serde(with = "Field::<6>")]
     pub old_sites: BTreeSet<GroupName>,
     /// Results of the visits (baton's own test requests) to real sites that the leader has recently

@@ -38,7 +38,7 @@ pub enum RequiredRole<'a> {
     Owner(RolloutOperationRequest<'a>),
     /// Operator for this group who may also release its service, because a variable can run code.
     Releaser(&'a GroupName),
-    /// A key with all rights, because nginx reads config snippets as root.
+    /// A key with all rights, because a balancer reads config snippets as root.
     AllRights,
     /// An operator with the right to change each field that the command changes.
     Editor(&'a ReplaceDocument),
@@ -165,7 +165,7 @@ impl Member {
     ) -> Result<(), CommandRejection> {
         let (group, scope, option_name) = match command {
             ClusterCommand::JoinGroup { group, .. } => (group, &self.rights.groups, "group"),
-            // Behind an external balancer, each nginx serves only its own server, so the right to
+            // Behind an external balancer, each local one serves only its own server, so the right to
             // join the group is enough.
             ClusterCommand::WatchBalancer { group, on: true, .. }
                 if cluster.groups.get(group).is_some_and(|it| it.external_balancer().is_some()) =>

@@ -290,7 +290,7 @@ pub enum ClusterCommand {
     Depart(#[serde(with = "Variant::<4>")] Departure),
     /// Defines a group, or changes its settings.
     Settings(#[serde(with = "Variant::<4>")] SettingsCommand),
-    /// States that a balancer is off or not needed, or reports its certificates.
+    /// States that a balancer is off or not needed, or reports on its sites.
     Balancers(#[serde(with = "Variant::<5>")] BalancerCommand),
     /// Lets a group fetch a release ahead of its rollout.
     Prefetch(#[serde(with = "Variant::<7>")] ReleaseCommand),

@@ -6,6 +6,7 @@
 mod apply;
 pub mod blue_green;
 pub mod canary;
+mod changes;
 mod control_server;
 mod convergence;
 pub(crate) mod creation;

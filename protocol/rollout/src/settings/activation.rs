@@ -105,7 +105,7 @@ impl Group {
     }
 
     /// Returns whether a member that is not absent runs a release other than the stable one.
-    pub(crate) fn runs_several_releases(&self) -> bool {
+    pub fn runs_several_releases(&self) -> bool {
         let runs_other_release =
             |member: &GroupMember| member.running.is_some() && member.running != self.stable;
         self.members.values().filter(|it| it.state != MemberState::Absent).any(runs_other_release)

@@ -33,7 +33,7 @@ pub struct ReplaceDocument {
     pub definition: GroupDefinition,
     pub policy: Policy,
     pub person: String,
-    /// Whether each balancer checks its certificates again, as after a correction of DNS.
+    /// Whether each balancer checks its domains again, as after a correction of DNS.
     #[serde(with = "baton_base::codec::Field::<7>")]
     pub checks_certificates: bool,
 }

@@ -13,6 +13,7 @@ use baton_base::id::{KeyId, LogIndex, NodeId, RevisionId};
 use baton_base::time::UnixTime;
 use baton_document::definition::GroupDefinition;
 use baton_mesh::trust::sealing::SealedBox;
+use baton_traffic::site::snippets::SNIPPETS_NOUN;
 use baton_traffic::site::snippets::SnippetTarget;
 
 /// Bookkeeping about the changes to a group's document.
@@ -23,7 +24,7 @@ pub struct DocumentEdits {
     /// The generation in the file that made the last change, and the admin who applied it. That
     /// admin's file is still up to date.
     #[serde(rename = "last_file")]
-    pub(crate) last_applied_file: Option<(u64, String)>,
+    pub last_applied_file: Option<(u64, String)>,
     /// Servers that were removed from the document, and keep serving until they are drained.
     pub leaving: BTreeSet<NodeId>,
     /// Servers that have left this way. Their `node.toml` does not bring them back.
@@ -53,7 +54,7 @@ pub struct ReplicatedSettings {
     /// itself the result of an undo.
     #[serde(rename = "before", with = "Field::<5>")]
     pub undo_revision: Option<RevisionId>,
-    /// The admin's config snippets for nginx and PHP, encrypted.
+    /// The admin's config snippets, encrypted.
     #[serde(rename = "lines", with = "Field::<6>")]
     pub snippets: Option<Arc<SealedSnippets>>,
     /// Result of the consistency check of each server, from when the server was new.
@@ -202,7 +203,7 @@ impl Inconsistency {
     pub fn describe(&self) -> String {
         match self {
             Self::Comparison => "being compared with the other servers".to_owned(),
-            Self::Lines => "without the group's own lines for nginx or PHP".to_owned(),
+            Self::Lines => format!("without the group's {SNIPPETS_NOUN}"),
             Self::Storage(path) => {
                 format!("without the storage that the other servers share at {path}")
             }

@@ -20,6 +20,15 @@ use baton_guard::routes::counts::RouteCount;
 /// Prefix of [`Weighting::Ignored::algorithm`] if the balancer is nginx.
 pub const NGINX_ALGORITHM_PREFIX: &str = "nginx ";
 
+/// Text after the state of a server that HAProxy's own check has taken down. The result of that
+/// check follows.
+pub const FAILS_CHECK: &str = ", by its check: ";
+
+/// Whether a report says that HAProxy's own check has taken a server down.
+pub fn fails_check(state: &str) -> bool {
+    state.contains(FAILS_CHECK)
+}
+
 /// Status of one balancer for one group, as read by the node on its machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerStatus {

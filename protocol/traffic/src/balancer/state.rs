@@ -80,12 +80,38 @@ pub enum BalancerCommand {
 }
 
 impl CertificateState {
-    pub fn urgency(&self) -> Option<Urgency> {
+    fn urgency(&self) -> Option<Urgency> {
         self.problem.as_ref().map(|(urgency, _)| *urgency)
     }
 }
 
 impl Balancers {
+    /// Stores the report of the balancer beside `node`, which the log has at `entry`.
+    ///
+    /// # Errors
+    /// A text in it is too long.
+    pub fn record(
+        &mut self,
+        entry: (LogIndex, UnixTime),
+        node: NodeId,
+        report: &CertificateReport,
+    ) -> Result<(), String> {
+        let mut problems = report.domains.values().filter_map(|it| it.problem.as_ref());
+        if problems.any(|(_, message)| message.len() > CERTIFICATE_PROBLEM_BYTES_MAX) {
+            return Err(format!("a text has at most {CERTIFICATE_PROBLEM_BYTES_MAX} bytes"));
+        }
+        let certificates = self.certificates.entry(node).or_default();
+        for (domain, state) in &report.domains {
+            let previous_urgency =
+                certificates.report.domains.get(domain).and_then(CertificateState::urgency);
+            if state.urgency() > previous_urgency.max(Some(Urgency::Awaited)) {
+                certificates.escalated_at.insert(domain.clone(), entry);
+            }
+        }
+        certificates.report = report.clone();
+        Ok(())
+    }
+
     /// Records that `node` watches its balancer, so the balancer is neither off nor lost.
     pub fn mark_active(&mut self, node: NodeId, name: &NodeName) {
         self.off.remove(&node);

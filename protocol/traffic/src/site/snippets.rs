@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use baton_base::collect::CollectTree as _;
 use baton_base::secret::Secret;
 
+/// What messages call the snippets.
+pub const SNIPPETS_NOUN: &str = "own lines for nginx or PHP";
+
 /// Maximum number of snippet files in one group.
 pub const SNIPPET_FILES_MAX: usize = 64;
 /// Maximum total size of a group's snippet files.

@@ -5,20 +5,27 @@ use super::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
 use crate::visit::usual_status::UsualStatus;
 use baton_spec::intended::IntendedResponses;
 
-/// Problems that one visit has found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VisitAssessment {
-    /// Problems that fail the release.
-    pub faults: Vec<String>,
-    /// Paths of the faults, but only if all of them are broken pages, a failure that other servers
+/// A resource whose response fails a release.
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{description}")]
+pub struct Fault {
+    pub resource: VisitedResource,
+    pub description: String,
+}
+
+impl Fault {
+    /// Returns the paths of `faults`, but only if all are broken pages, a failure that other servers
     /// may share.
-    pub failing_pages: Vec<String>,
-    /// Paths of the faults that are files.
-    pub missing_files: Vec<String>,
-    /// Problems that do not fail the release.
-    pub warnings: Vec<String>,
-    /// Whether users will legitimately get more responses with a status from 300 to 399.
-    pub redirects_more: bool,
+    pub fn failing_pages(faults: &[Self]) -> Vec<String> {
+        let paths =
+            faults.iter().map(|it| it.resource.is_broken_page().then(|| it.resource.path.clone()));
+        paths.collect::<Option<_>>().unwrap_or_default()
+    }
+
+    pub fn missing_files(faults: &[Self]) -> Vec<String> {
+        let files = faults.iter().filter(|it| it.resource.kind != ResourceKind::Page);
+        files.map(|it| it.resource.path.clone()).collect()
+    }
 }
 
 /// What the visit of a new instance is compared against.
@@ -38,35 +45,33 @@ enum VisitProblem {
 }
 
 impl VisitComparison<'_> {
-    pub fn evaluate(self, visit: &VisitResult) -> VisitAssessment {
-        let (mut assessment, mut may_be_shared) = (VisitAssessment::default(), true);
+    /// Returns the faults, and warnings about what does not fail the release.
+    pub fn evaluate(self, visit: &VisitResult) -> (Vec<Fault>, Vec<String>) {
+        let (mut faults, mut warnings) = (Vec::new(), Vec::new());
         for resource in &visit.resources {
-            match if resource.kind == ResourceKind::Page {
-                self.check_page(resource, visit)
-            } else {
-                self.check_file(resource)
-            } {
-                Some(VisitProblem::Fault(fault)) => {
-                    assessment.faults.push(fault);
-                    assessment.failing_pages.push(resource.path.clone());
-                    assessment.missing_files.extend(
-                        (resource.kind != ResourceKind::Page).then(|| resource.path.clone()),
-                    );
-                    may_be_shared &=
-                        resource.kind == ResourceKind::Page && resource.response.is_broken();
+            let problem = match resource.kind {
+                ResourceKind::Page => self.check_page(resource, visit),
+                _ => self.check_file(resource),
+            };
+            match problem {
+                Some(VisitProblem::Fault(description)) => {
+                    faults.push(Fault { resource: resource.clone(), description })
                 }
-                Some(VisitProblem::Warning(warning)) => assessment.warnings.push(warning),
+                Some(VisitProblem::Warning(warning)) => warnings.push(warning),
                 None => {}
             }
         }
-        assessment.failing_pages.retain(|_| may_be_shared);
+        (faults, warnings)
+    }
+
+    /// Whether users will legitimately get more responses with a status from 300 to 399.
+    pub fn redirects_more(self, visit: &VisitResult) -> bool {
         let new_front_page = visit.resources.first().filter(|it| it.response.works());
         let old_front_page = self.baseline.and_then(|it| it.resources.first());
-        assessment.redirects_more = new_front_page.zip(old_front_page).is_some_and(|(new, old)| {
+        new_front_page.zip(old_front_page).is_some_and(|(new, old)| {
             (new.redirect_target.is_some() && old.redirect_target.is_none())
                 || (new.has_validator && !old.has_validator)
-        });
-        assessment
+        })
     }
 
     /// Warns of a style sheet or a script whose name has changed. While both releases serve, each
@@ -216,6 +221,10 @@ impl SiteComparison<'_> {
 }
 
 impl VisitedResource {
+    pub fn is_broken_page(&self) -> bool {
+        self.kind == ResourceKind::Page && self.response.is_broken()
+    }
+
     /// Whether the release gives this response on purpose.
     pub fn is_intended(&self, intended: &IntendedResponses) -> bool {
         let mut paths = self.redirect_target.iter().chain([&self.path]);
@@ -349,8 +358,9 @@ mod tests {
                 configured_pages: &named,
                 has_balancer: true,
             };
-            let VisitAssessment { faults, failing_pages: doubted, warnings, .. } =
-                comparison.evaluate(&tour(now));
+            let (faults, warnings) = comparison.evaluate(&tour(now));
+            let doubted = Fault::failing_pages(&faults);
+            let faults = Vec::from_iter(faults.iter().map(Fault::to_string));
             let found = [("doubt", doubted), ("fault", faults), ("warning", warnings)];
             let found = found.iter().find(|(_, all)| !all.is_empty());
             assert_eq!(found.map_or("well", |(name, _)| name), expected, "{before:?} {now}");

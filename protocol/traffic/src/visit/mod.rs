@@ -207,9 +207,7 @@ impl VisitResponse {
 
 impl VisitResult {
     pub fn broken_pages(&self) -> Vec<String> {
-        let broken_resources = self.resources.iter().filter(|resource| {
-            resource.kind == ResourceKind::Page && resource.response.is_broken()
-        });
+        let broken_resources = self.resources.iter().filter(|it| it.is_broken_page());
         broken_resources.map(|it| it.path.clone()).collect()
     }
 
