@@ -57,7 +57,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1000);
 /// of 20 nodes from 0.97 % of a core to 0.83 %. The last reports are still fresh when a rollout
 /// starts ([`HEALTH_REPORT_AGE_MAX`]).
 ///
-/// [`HEALTH_REPORT_AGE_MAX`]: baton_base::limits::EVIDENCE_AGE_MAX
+/// [`HEALTH_REPORT_AGE_MAX`]: baton_base::limits::HEALTH_REPORT_AGE_MAX
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(2000);
 
 /// Delay of the extra round after a holder has taken a step. In a large mesh, the delay per member

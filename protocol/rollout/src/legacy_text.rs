@@ -1,7 +1,7 @@
 //! Parses the English messages in which released versions of baton store or send a state.
 //!
-//! The strings here can never change, and no other module may parse baton's own messages. Represent
-//! any new state as a type.
+//! The strings here can never change, and no other module may have such strings. Represent any new
+//! state as a type.
 //!
 //! A step is the text in which a server reports what its service is doing. A visit is baton's own
 //! test request to the site. A level is a version of the mesh's formats and rules.
@@ -17,6 +17,11 @@ pub const AWAITS_APPROVAL: &str = " awaits your approval.";
 
 /// Part of every rejection of a version that already exists.
 const VERSION_TAKEN: &str = "with other content";
+
+/// Prefixes of the other reasons for which a rollout is paused or blocked.
+pub(crate) const SHARED_FAILURE: &str = "most servers fail their probe";
+pub(crate) const SHARED_PAGE: &str = "a page fails on other servers, too";
+pub(crate) const INCOMPLETE: &str = "rollback incomplete";
 
 /// Step of a service whose process is not ready yet, and still has time for that.
 pub const STARTING: &str = "starting";

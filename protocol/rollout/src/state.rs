@@ -74,7 +74,7 @@ impl ClusterState {
         &self.members
     }
 
-    /// Returns the former members. One that held a permit counts as out of service (see [`cap`])
+    /// Returns the former members. One that held a permit counts as out of service (see `permit::cap`)
     /// until an admin confirms that it is fenced: powered off, or removed from the balancer.
     pub fn removed(&self) -> &BTreeMap<NodeId, Member> {
         &self.removed_members

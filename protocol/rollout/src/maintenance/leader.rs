@@ -1,5 +1,5 @@
-//! Grants permits (permissions to go out of service) for maintenance: decides which request is
-//! next, and explains why the others wait.
+//! Judges a request for maintenance: grants its permit (the permission to go out of service), or
+//! explains why it waits.
 //!
 //! A server in maintenance is out of service in all its groups, and as a voter. So its permit must
 //! fit both the cap of each group (how many of its servers may be out of service at once) and the

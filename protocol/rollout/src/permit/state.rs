@@ -1,7 +1,7 @@
 //! Permits. A permit is the right of one node, its holder, to take services down. Each open permit
 //! counts against the cap, the number of a group's servers that may be out of service at once.
 //!
-//! See [`permit_lifecycle`](super::permit_lifecycle) for how permits are granted and closed.
+//! See [`permit_lifecycle`](super::apply) for how permits are granted and closed.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,5 @@
-//! What the leader has observed during a rollout, such as error counts, and whether a new rollout
-//! with a fix may replace a failed one.
-//!
-//! - A decision is the log entry in which the leader advances a rollout.
-//! - The error guard stops a rollout if its release makes clearly more requests fail.
-//! - A visit is baton's own test request to the site.
-//! - The level is the version of the mesh's formats and rules. `Field::<N>` marks a field that
-//!   exists from level N on.
+//! Draws conclusions from what the leader has observed during a rollout, such as whether a new
+//! rollout may replace it.
 
 use super::state::{Rollout, RolloutObservations, RolloutPhase};
 use crate::group::state::Group;

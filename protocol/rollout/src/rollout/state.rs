@@ -4,13 +4,13 @@
 //! rollout whose release makes clearly more requests fail. `Field::<N>` marks a field that exists
 //! from level N on, where the level is the version of the mesh's formats and rules.
 //!
-//! See [`rollout_lifecycle`](super::rollout_lifecycle) for its transitions.
+//! Its transitions are in `creation`, `apply` and `steering`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::legacy_text::AWAITS_APPROVAL;
+use crate::legacy_text::{AWAITS_APPROVAL, INCOMPLETE, SHARED_FAILURE, SHARED_PAGE};
 use crate::log::event::CommandRejection;
 use crate::settings::state::SettingsTransition;
 use crate::task::state::RolloutTask;
@@ -352,11 +352,6 @@ impl Rollout {
         if self.is_rolling_back() { self.previous } else { Some(self.release) }
     }
 }
-
-/// Prefixes of the other reasons for which a rollout is paused or blocked.
-pub(crate) const SHARED_FAILURE: &str = "most servers fail their probe";
-pub(crate) const SHARED_PAGE: &str = "a page fails on other servers, too";
-pub(crate) const INCOMPLETE: &str = "rollback incomplete";
 
 /// Classifies the reason for which a rollout was paused or blocked below level 6.
 pub(crate) fn parse_hold_reason(reason: &str) -> HoldReason {

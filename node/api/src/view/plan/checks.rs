@@ -277,7 +277,8 @@ impl<'a> PlannedChange<'a> {
     }
 
     fn status(self) -> Option<GroupStatus<'a>> {
-        self.node.group_status(self.now, self.name)
+        // `group` may be a copy in which dead servers are absent.
+        Some(GroupStatus { group: self.group, ..self.node.group_status(self.now, self.name)? })
     }
 
     fn memory(self) -> Vec<Problem> {

@@ -13,6 +13,7 @@ use baton_document::policy::RolloutStrategy;
 use baton_document::policy::cap::CapError;
 use baton_protocol::node::Node;
 use baton_rollout::group::state::{Group, MemberState};
+use baton_rollout::health::leader::status::GroupStatus;
 use baton_rollout::rollout::state::{Rollout, RolloutPhase};
 use baton_rollout::state::ClusterState;
 use baton_rollout::task::state::{RolloutTask, TaskOutcome};
@@ -296,6 +297,8 @@ pub fn plan(
         list.sort();
     }
     if let Some(status) = local_node.group_status(now, group_name) {
+        // `group` may be a copy in which dead servers are absent.
+        let status = GroupStatus { group, ..status };
         let mut unavailable = status.unavailable();
         unavailable.retain(|node| !status.is_in_use(*node));
         let service = |node| status.service(node);

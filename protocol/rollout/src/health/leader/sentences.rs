@@ -2,9 +2,9 @@
 
 use super::status::GroupStatus;
 use crate::health::state::CRASH_LOOP_WINDOW_SECS;
+use crate::legacy_text::SHARED_FAILURE;
+use crate::legacy_text::SHARED_PAGE;
 use crate::rollout::state::Rollout;
-use crate::rollout::state::SHARED_FAILURE;
-use crate::rollout::state::SHARED_PAGE;
 use baton_base::limits::PAGE_BYTES_MAX;
 use baton_base::limits::SERVICE_OUTPUT_BYTES_MAX;
 use baton_base::text;

@@ -141,7 +141,7 @@ impl<'a> GroupStatus<'a> {
         self.service(node).is_some_and(|report| report.files.file_switch_target == Some(release))
     }
 
-    /// Returns the members of `group` that are not proven available. The rule that limits how many
+    /// Returns the members that are not proven available. The rule that limits how many
     /// servers may be out of service calls this set U.
     pub fn unavailable(self) -> BTreeSet<NodeId> {
         if mutant::active(Mutant::CapOverLiveOnly) {
@@ -168,7 +168,7 @@ impl<'a> GroupStatus<'a> {
             .collect_set()
     }
 
-    /// Describes why `node` is not available in `group`.
+    /// Describes why `node` is not available.
     pub fn describe_unavailability(self, node: NodeId) -> String {
         if self.reports.is_duplicated(self.now, node) {
             return "there twice, from a cloned or restored disk: stop one of them".to_owned();
@@ -186,7 +186,7 @@ impl<'a> GroupStatus<'a> {
         text::shorten(&(reason + &cause.unwrap_or_default()), REASON_BYTES_MAX)
     }
 
-    /// Describes why the service of `node` in `group` is not available, regardless of any
+    /// Describes why the service of `node` is not available, regardless of any
     /// maintenance.
     pub fn describe_service(self, node: NodeId) -> String {
         if self.report(node).is_none() {

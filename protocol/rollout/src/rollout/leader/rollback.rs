@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 
 use super::{LEAVE_BEHIND_TIMEOUT, RolloutEvaluation, RolloutProgress};
 use crate::health::report::ServiceCondition;
+use crate::legacy_text::INCOMPLETE;
 use crate::log::command::{Decision, RolloutVerdict};
-use crate::rollout::state::{HoldReason, INCOMPLETE};
+use crate::rollout::state::HoldReason;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::limits::SERVICE_OUTPUT_BYTES_MAX;
