@@ -19,6 +19,7 @@
 pub mod build;
 mod checks;
 pub mod commands;
+mod facts;
 pub mod follow;
 pub mod going_back;
 pub mod input;
@@ -203,7 +204,8 @@ async fn deploy_now(
             .plan
             .problems_of(ProblemKind::SplitData)
             .filter(|_| !source.source_kind.is_plain());
-        let migrations = checks::migrations::check(context, &preflight.plan, &source.path);
+        let facts = facts::collect(context, &options.group, &preflight.plan);
+        let migrations = checks::migrations::check(&facts, &source.path);
         problem::stop(split_data.chain(&migrations))?;
     }
     let release = match context.client.remote() {

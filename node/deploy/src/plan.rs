@@ -1,5 +1,6 @@
 //! Previews a deployment, prints its rollout plan, and rejects it if the plan has a blocker.
 
+use crate::facts;
 use baton_base::id::{GateName, GroupName, Version};
 use baton_release::header::SourceKind;
 
@@ -76,14 +77,16 @@ pub async fn preview(
     };
     let options = &options;
     if let Some((source, group_plan)) = source.as_mut().zip(group_plan) {
-        problems.extend(checks::migrations::check(context, &group_plan, &source.path));
+        let facts = facts::collect(context, group, &group_plan);
+        problems.extend(checks::migrations::check(&facts, &source.path));
         if remote.is_none() {
             monorepo::select_member(context, source, group, service.as_ref()).await?;
         }
         version = version.or_else(|| source.version.clone());
-        problems.extend(checks::of_sources(context, &group_plan, &source.path).await);
+        problems.extend(checks::of_sources(&facts, &source.path).await);
         let files = (source.path.as_path(), &*source.scan());
-        problems.extend(checks::of_files(context, &group_plan, files, source.is_commit));
+        facts::print_exclusions(context, files.1);
+        problems.extend(checks::of_files(&facts, files, source.is_commit));
         match remote {
             Some(_) if monorepo::may_build(source) => {
                 let builder = context.client.builder(group).await?.name;

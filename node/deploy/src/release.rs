@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::facts;
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::problem;
@@ -88,13 +89,11 @@ pub(crate) async fn make(
             (DeployPreflight::run(context, options).await?, Some(job), Some(key))
         }
     };
+    let facts = facts::collect(context, &options.group, &preflight.plan);
     let build_output = match preflight.repeated_release(context, options, &source).await? {
         Some(release) => BuildOutput::Release(release),
         None => {
-            problem::report(
-                context,
-                &checks::of_sources(context, &preflight.plan, &source.path).await,
-            )?;
+            problem::report(context, &checks::of_sources(&facts, &source.path).await)?;
             build::run(context, &source, BuildTarget { key, ..options.build_target() }).await?
         }
     };
@@ -105,18 +104,19 @@ pub(crate) async fn make(
                 lock.check_overtaken(context, &options.group).await?;
             }
             // The checks precede the release, because a repeated command takes that unchecked.
-            let (task_context, plan, path) =
-                (context.clone(), preflight.plan.clone(), files.path.clone());
+            let path = files.path.clone();
             let scan = (files.record.is_none() && files.path == source.path).then(|| source.scan());
             let of_files = spawn_blocking(move || {
                 let scan = scan.unwrap_or_else(|| DirectoryScan::new(&path).into());
-                checks::of_files(&task_context, &plan, (&path, &scan), false)
+                (checks::of_files(&facts, (&path, &scan), false), scan)
             });
             let mut problems = match files.inspection.take() {
                 Some(inspection) => inspection.run(context).await,
                 None => Vec::new(),
             };
-            problems.extend(of_files.await.map_err(CommandError::error)?);
+            let (file_problems, scan) = of_files.await.map_err(CommandError::error)?;
+            facts::print_exclusions(context, &scan);
+            problems.extend(file_problems);
             let verdict = problem::report(context, &problems);
             verdict.inspect_err(|_| {
                 // The next attempt usually differs only in its command.

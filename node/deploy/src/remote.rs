@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::facts;
 use baton_base::id::{GroupName, Version};
 use baton_mesh::trust::credential::{Rights, Scope};
 use baton_release::header::SourceKind;
@@ -92,8 +93,9 @@ pub(crate) async fn sign_and_upload(
     source: &ReleaseSource,
     preflight: &DeployPreflight,
 ) -> Result<SelectedRelease, CommandError> {
-    let problems =
-        checks::of_files(context, &preflight.plan, (&source.path, &source.scan()), false);
+    let (facts, scan) = (facts::collect(context, &options.group, &preflight.plan), source.scan());
+    facts::print_exclusions(context, &scan);
+    let problems = checks::of_files(&facts, (&source.path, &scan), false);
     problem::report(context, &problems)?;
     let running_rollout =
         preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));

@@ -3,20 +3,16 @@
 
 use std::path::Path;
 
-use baton_api::context::ClientContext;
 use baton_api::problem::{Problem, ProblemKind};
-use baton_api::view::RolloutPlan;
 use baton_base::collect::CollectTree as _;
 use baton_files::paths::current_link;
 use baton_files::runnable::load_service_file;
 use baton_source::migrations::{self, MigrationEvidence};
 
+use super::TargetFacts;
+
 /// Finds migrations without a task: any before a group's first release, and new ones later.
-pub(crate) fn check(
-    context: &ClientContext,
-    plan: &RolloutPlan,
-    sources: &Path,
-) -> Option<Problem> {
+pub(crate) fn check(facts: &TargetFacts, sources: &Path) -> Option<Problem> {
     let file = load_service_file(sources).ok()?;
     let spec = file.spec.filter(|_| !file.needs_no_migrations)?;
     let is_static = spec.is_files_only && !sources.join("composer.json").exists();
@@ -26,8 +22,8 @@ pub(crate) fn check(
     {
         return None;
     }
-    let deployed = current_link(&context.data_dir, &plan.group.parse().ok()?);
-    let evidence = match plan.previous {
+    let deployed = current_link(&facts.data_dir, &facts.group);
+    let evidence = match facts.plan.previous {
         None => MigrationEvidence::find(sources),
         Some(_) => migrations::find_directory(sources)
             .filter(|path| has_new_files(&deployed.join(path), &sources.join(path)))

@@ -13,9 +13,8 @@ pub(crate) mod migrations;
 mod omissions;
 mod script;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use baton_api::context::ClientContext;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::requirements::{Necessity, ReleaseRequirements};
 use baton_api::view::RolloutPlan;
@@ -23,56 +22,57 @@ use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_host::config::GroupConfig;
 use baton_host::site::SiteKind;
-use baton_service::adopted::changes::local_config;
 use baton_service::directory::persist;
 use baton_service::requirements::missing::RequirementsReport;
 use baton_source::composer::PhpRequirements;
 use baton_source::contents::DirectoryScan;
 use baton_source::definition;
 
+/// What the checks know besides the files.
+pub(crate) struct TargetFacts {
+    pub plan: RolloutPlan,
+    pub group: GroupName,
+    /// `None` unless this machine runs the group.
+    pub config: Option<GroupConfig>,
+    pub data_dir: PathBuf,
+    /// Whether this machine is outside the mesh, and reaches it by `--remote`.
+    pub is_remote: bool,
+}
+
+impl TargetFacts {
+    fn local_group(&self) -> Option<LocalGroup<'_>> {
+        let Self { plan, group, config, data_dir, .. } = self;
+        Some(LocalGroup { name: group, config: config.as_ref()?, data_dir, plan })
+    }
+}
+
 /// A group that this server runs, and the plan for it.
 struct LocalGroup<'a> {
-    name: GroupName,
-    config: GroupConfig,
+    name: &'a GroupName,
+    config: &'a GroupConfig,
     data_dir: &'a Path,
     plan: &'a RolloutPlan,
 }
 
-impl<'a> LocalGroup<'a> {
-    fn load(context: &'a ClientContext, plan: &'a RolloutPlan) -> Option<Self> {
-        let name: GroupName = plan.group.parse().ok()?;
-        let config = local_config(&context.data_dir)?.groups.remove(&name)?;
-        Some(Self { name, config, data_dir: &context.data_dir, plan })
-    }
-}
-
 /// Checks a source before its build.
-pub(crate) async fn of_sources(
-    context: &ClientContext,
-    plan: &RolloutPlan,
-    sources: &Path,
-) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(astro::check(plan, sources));
-    if LocalGroup::load(context, plan).is_some_and(|group| group.config.site == Some(SiteKind::Php))
-    {
+pub(crate) async fn of_sources(facts: &TargetFacts, sources: &Path) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(astro::check(&facts.plan, sources));
+    if facts.config.as_ref().is_some_and(|config| config.site == Some(SiteKind::Php)) {
         problems.extend(wrong_php(sources).await);
     }
     problems
 }
 
-/// Checks finished files, or as much as it can of sources that `will_build`. Prints the paths that
-/// `exclude` leaves out. Does blocking I/O.
+/// Checks finished files, or as much as it can of sources that `will_build`. Does blocking I/O.
 pub(crate) fn of_files(
-    context: &ClientContext,
-    plan: &RolloutPlan,
+    facts: &TargetFacts,
     (files, contents): (&Path, &DirectoryScan),
     will_build: bool,
 ) -> Vec<Problem> {
-    let group = LocalGroup::load(context, plan);
-    contents.exclusion_summary().into_iter().for_each(|line| context.print_progress(|| line));
-    let mut problems = omissions::of_definition(plan, files, will_build);
+    let group = facts.local_group();
+    let mut problems = omissions::of_definition(&facts.plan, files, will_build);
     // Only a server knows which files it has beside the release.
-    if !will_build && context.client.remote().is_none() {
+    if !will_build && !facts.is_remote {
         problems.extend(missing_script(group.as_ref(), files));
     }
     if let Some(group) = &group {

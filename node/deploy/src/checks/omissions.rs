@@ -53,7 +53,7 @@ pub(super) fn hidden_files(group: &LocalGroup<'_>, release_files: &[PathBuf]) ->
     let text = format!(
         "`persist` hides these files of the release, which this server lacks: {}. {}",
         summarize_paths(&files),
-        persist::unhide_hint(&group.name, &group.config, &files)
+        persist::unhide_hint(group.name, group.config, &files)
     );
     let problem =
         (!files.is_empty()).then(|| ProblemKind::HiddenFiles.blocker(text).with_topic(topic))?;
@@ -68,8 +68,7 @@ pub(super) fn dropped_files(
     release_files: &[PathBuf],
 ) -> Option<Problem> {
     let (unit, spec) = (&group.config.unit, load_service_file(release).ok()?.spec?);
-    let is_first_release =
-        !current_link(group.data_dir, &group.name).exists() && !unit.is_adopted();
+    let is_first_release = !current_link(group.data_dir, group.name).exists() && !unit.is_adopted();
     let directory = GroupDirectory::new(&unit.directory, &unit.persist);
     // Only the first release replaces files that baton does not manage.
     if spec.container.is_some()
