@@ -199,13 +199,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         return Ok(if exit == Exit::RolledBack { Exit::Done } else { exit });
     }
     problem::stop(&lost_commit(globals, &input, group).await)?;
-    let earlier_version = plain_version(globals, group).await;
+    let earlier_version = plain_version(globals, group).await?;
     let started_rollout = baton_deploy::deploy(&context, &input, &request).await?;
     let exit = follow(&context, globals.output, group, started_rollout, no_wait, timeout).await?;
     // A rollout of the release in service touches no server, whatever has become of its files.
     if (exit, no_wait) == (Exit::Done, false)
         && earlier_version.is_some()
-        && plain_version(globals, group).await == earlier_version
+        && plain_version(globals, group).await? == earlier_version
     {
         scrub::restore_edited_files(globals, group, timeout).await?;
     }
@@ -213,9 +213,17 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
 }
 
 /// Returns the version of the group's plain release. A key for CI may not scrub, and gets `None`.
-async fn plain_version(globals: &GlobalOptions, group: &GroupName) -> Option<String> {
-    globals.remote_client.is_none().then_some(())?;
-    fetch_group(globals, group).await.ok().filter(|view| view.is_plain)?.version
+async fn plain_version(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<Option<String>, CommandError> {
+    if globals.remote_client.is_some() {
+        return Ok(None);
+    }
+    let mut groups = globals.client().groups().await?.into_iter();
+    Ok(groups
+        .find(|view| view.name == group.as_str() && view.is_plain)
+        .and_then(|view| view.version))
 }
 
 /// Errors are ignored, because the deployment reports them.
