@@ -229,7 +229,7 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
 }
 
 async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
-    let root_key = token::mesh_key(&globals.client_context())?;
+    let root_key = token::mesh_key(&globals.client_context()).await?;
     let credentials = globals.client().credentials().await?;
     // A prefix of the id must have at least four digits.
     let is_match = |credential: &&CredentialView| {

@@ -1,7 +1,6 @@
 //! Installs the running binary on this machine.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use baton_api::exit::CommandError;
 use baton_files::access::{self, FileAccess};
@@ -9,14 +8,14 @@ use baton_files::paths::DATA_DIR;
 use baton_host::daemon;
 use flate2::Compression;
 
-use super::binary::CURRENT_EXE;
 use super::rpm::POST_INSTALL_SCRIPT;
 use super::{
     INSTALLED_PATH, PackageContents, PackageFormat, PackageKind, PackageManager, ServerPlatform,
     check_installed,
 };
 use crate::options::global::GlobalOptions;
-use crate::ssh::{Input, ScriptOutput, run_local};
+use crate::ssh::Input;
+use crate::ssh::progress::run_local;
 
 /// Installs the files, with the system's package manager if it has one. This starts or restarts the
 /// daemon.
@@ -57,9 +56,8 @@ pub fn install_if_missing(globals: &GlobalOptions) -> Result<(), CommandError> {
     }
     // Run `baton install` as a child process, because generating the manual pages needs the
     // command-line definition.
-    let output = Command::new(CURRENT_EXE).arg("install").stdin(Stdio::null()).output();
-    check_installed(&ScriptOutput::from_output(&output.map_err(CommandError::error)?))
-        .map_err(CommandError::error)?;
+    let script = format!("exec /proc/{}/exe install", std::process::id());
+    check_installed(&run_local(&script, Input::Empty)?).map_err(CommandError::error)?;
     globals.print_progress(|| {
         format!("installed this binary as {INSTALLED_PATH}, with a unit for its daemon")
     });

@@ -1,6 +1,8 @@
 //! Shell scripts that unpack or install a package on a server. They read the package from standard
 //! input.
 
+use baton_provision::provisioning::{LOCK_TIMEOUT, PROGRESS_PREFIX};
+
 use super::PackageKind;
 use crate::ssh::ScriptOutput;
 
@@ -51,8 +53,7 @@ exec </dev/null
     /// configuration file is kept.
     pub fn install_script(self) -> String {
         let (parent, install) = match self {
-            // Wait up to a minute for the dpkg lock, because other installations often run on new
-            // servers. apt leaves out nftables, which closes the groups' ports, if it has no lists or skips
+            // apt leaves out nftables, which closes the groups' ports, if it has no lists or skips
             // recommended packages. A server that cannot get it stops a deployment that needs it.
             Self::Deb => (
                 "/tmp",
@@ -67,8 +68,25 @@ DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --reinstall --allow
             // `/tmp` may be mounted with `noexec`.
             Self::Binary => ("/var/lib", r#""$file" install"#),
         };
-        format!("{}{install} >&2", self.receive_script(parent))
+        let wait = if matches!(self, Self::Deb) { wait_for_dpkg_script() } else { String::new() };
+        format!("{}{wait}{install} >&2", self.receive_script(parent))
     }
+}
+
+/// Returns a script that waits while another process holds dpkg's lock, as the updates after a
+/// server's first boot do.
+fn wait_for_dpkg_script() -> String {
+    format!(
+        r#"deadline=$(($(date +%s) + {seconds})) reported=
+while [ "$(date +%s)" -lt "$deadline" ]; do
+  held=$(LC_ALL=C apt-get check 2>&1 | grep 'Could not get lock') || break
+  [ "$held" = "$reported" ] || printf '{PROGRESS_PREFIX}waits for apt: %s\n' "${{held#E: }}" >&2
+  reported=$held
+  sleep 2
+done
+"#,
+        seconds = LOCK_TIMEOUT.as_secs()
+    )
 }
 
 /// Checks the result of [`PackageKind::install_script`].

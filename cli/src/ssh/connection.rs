@@ -13,6 +13,7 @@ use baton_api::wait::{block_until, require};
 use baton_files::access::{self, FileAccess};
 use tempfile::TempDir;
 
+use super::config::SshConfig;
 use super::login::Login;
 use super::shell::for_any_shell;
 use super::sudo::{LOGIN_PROBE_SCRIPT, LoginProbe};
@@ -41,11 +42,11 @@ pub fn can_prompt() -> bool {
 impl SshMaster {
     /// Logs in, and blocks until that is done. The user's ssh configuration decides about unknown
     /// host keys.
-    pub fn open(login: &Login) -> Result<(Self, LoginProbe), CommandError> {
+    pub fn open(login: &Login, config: &SshConfig) -> Result<(Self, LoginProbe), CommandError> {
         let spawn_error = |error: io::Error| {
             CommandError::error(format!("{}: ssh cannot be run: {error}", login.host))
         };
-        let mut connection = Self::start(login).map_err(spawn_error)?;
+        let mut connection = Self::start(login, config).map_err(spawn_error)?;
         let master = connection.master.get_mut().unwrap_or_else(PoisonError::into_inner);
         let mut output = master
             .stdout
@@ -71,7 +72,7 @@ impl SshMaster {
         }
     }
 
-    fn start(login: &Login) -> io::Result<Self> {
+    fn start(login: &Login, config: &SshConfig) -> io::Result<Self> {
         // Not in `TMPDIR`, because a socket's path is limited to about 100 bytes.
         let directory = access::temporary_directory("/tmp", "baton-ssh-")?;
         let owner = sudo_user().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());
@@ -81,6 +82,7 @@ impl SshMaster {
             .arg(directory.path().join("socket"));
         ssh.args((!can_prompt()).then_some("-oBatchMode=yes"))
             .args(COMMON_OPTIONS)
+            .args(config.missing_timeouts())
             .args(login.options());
         ssh.args([
             "-T",

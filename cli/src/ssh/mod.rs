@@ -1,6 +1,7 @@
 //! Runs commands as root on other servers through the system's `ssh`, with the admin's keys, agent
 //! and configuration.
 
+mod config;
 mod connection;
 pub mod login;
 mod nat;
@@ -15,6 +16,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use baton_api::exit::{CommandError, Exit};
 use baton_host::kernel::CAN_SERVE;
+use config::SshConfig;
 use connection::SshMaster;
 use login::Login;
 use serde::de::DeserializeOwned;
@@ -23,15 +25,9 @@ use sudo::RootAccess;
 /// Keep `ssh` from prompting, and from trusting an unknown server.
 const BATCH_OPTIONS: [&str; 2] = ["-oBatchMode=yes", "-oStrictHostKeyChecking=yes"];
 
-/// Keep `ssh` from waiting forever, from running a `RemoteCommand` of the user's configuration, and
-/// from treating a `~` at the start of a secret as its escape character.
-const COMMON_OPTIONS: [&str; 5] = [
-    "-oEscapeChar=none",
-    "-oConnectTimeout=10",
-    "-oServerAliveInterval=10",
-    "-oServerAliveCountMax=3",
-    "-oRemoteCommand=none",
-];
+/// Keep `ssh` from running a `RemoteCommand` of the user's configuration, and from treating a `~` at
+/// the start of a secret as its escape character.
+const COMMON_OPTIONS: [&str; 2] = ["-oEscapeChar=none", "-oRemoteCommand=none"];
 
 /// Exit code of `ssh` if the connection has failed. All other codes come from the remote command.
 pub const CONNECTION_FAILED_CODE: i32 = 255;
@@ -54,6 +50,7 @@ pub struct SshSession {
     /// Name of the server in messages.
     pub host: String,
     pub login: Login,
+    config: SshConfig,
     root: RootAccess,
     /// Connection that all commands share. If `None`, each command opens its own.
     connection: Option<SshMaster>,
@@ -101,6 +98,7 @@ impl SshSession {
         let login = login.into();
         let mut remote = Self {
             host: login.host.clone(),
+            config: read_config(&login)?,
             login,
             root: RootAccess::AlreadyRoot,
             connection: None,
@@ -123,11 +121,13 @@ impl SshSession {
     /// Opens one connection that all commands share. On a terminal, `ssh` and `sudo` may prompt the
     /// user.
     pub fn open(login: Login) -> Result<Self, CommandError> {
-        let (connection, probe) = tokio::task::block_in_place(|| SshMaster::open(&login))?;
+        let config = read_config(&login)?;
+        let (connection, probe) = tokio::task::block_in_place(|| SshMaster::open(&login, &config))?;
         let root = probe.root_access(&login, connection::can_prompt())?;
         Ok(Self {
             host: login.host.clone(),
             login,
+            config,
             root,
             connection: Some(connection),
             is_daemon_stopped: probe.is_daemon_stopped,
@@ -256,7 +256,8 @@ impl SshSession {
         let mut ssh = ssh();
         ssh.args(self.connection.iter().flat_map(SshMaster::options))
             .args(BATCH_OPTIONS)
-            .args(COMMON_OPTIONS);
+            .args(COMMON_OPTIONS)
+            .args(self.config.missing_timeouts());
         ssh.args(self.login.options()).args([
             tty_flag,
             "--",
@@ -292,6 +293,11 @@ fn shell(script: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", script]);
     shell
+}
+
+fn read_config(login: &Login) -> Result<SshConfig, CommandError> {
+    SshConfig::read(login)
+        .map_err(|error| CommandError::error(format!("{}: ssh cannot be run: {error}", login.host)))
 }
 
 /// Runs a shell script on this server, like [`SshSession::run_streaming`] on another one.

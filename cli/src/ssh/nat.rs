@@ -5,6 +5,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 
 use baton_api::exit::CommandError;
 
+use super::config::SshConfig;
 use super::{Input, SshSession};
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,25 +21,21 @@ impl SshSession {
         // Not as root, because sudo drops the variable.
         let print_ends = self.ssh("echo \"$SSH_CONNECTION\"", "-T");
         let ends = self.run_to_completion(print_ends, None, Input::Empty)?.stdout;
-        let mut print_config = super::ssh();
-        print_config.args(self.login.options()).args(["-G", "--", &self.login.destination]);
-        let config = self.run_to_completion(print_config, None, Input::Empty)?.stdout;
         let resolve = |host: &str| {
             let sockets = tokio::task::block_in_place(|| (host, 0).to_socket_addrs());
             sockets.into_iter().flatten().map(|it| it.ip()).collect()
         };
-        Ok(compare(super::last_line(&ends), &config, resolve).unwrap_or_default())
+        Ok(compare(super::last_line(&ends), &self.config, resolve).unwrap_or_default())
     }
 }
 
 /// Compares the ends of the connection as the server sees them with the output of `ssh -G`.
 fn compare(
     ends: &str,
-    config: &str,
+    config: &SshConfig,
     resolve: impl Fn(&str) -> Vec<IpAddr>,
 ) -> Option<ExternalAddresses> {
-    let option =
-        |name: &str| config.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(' '));
+    let option = |name| config.get(name);
     let [client, _, server, port] = Vec::from_iter(ends.split(' ')).try_into().ok()?;
     let parse = |text: &str| text.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
     let (client, server) = (parse(client)?, parse(server).filter(|it| !it.is_loopback())?);
@@ -61,7 +58,7 @@ mod tests {
 
     fn server_address(resolved: &str, ends: &str, config: &str) -> Option<String> {
         let resolve = |_: &str| resolved.split(' ').flat_map(str::parse).collect();
-        Some(compare(ends, config, resolve)?.server?.to_string())
+        Some(compare(ends, &SshConfig(config.to_owned()), resolve)?.server?.to_string())
     }
 
     #[test]
@@ -79,8 +76,11 @@ mod tests {
 
     #[test]
     fn address_of_a_jump_host_is_not_taken_for_this_machine() {
-        let client =
-            |config| compare("192.0.2.9 1 10.0.0.5 22", config, |_| vec![]).unwrap().client;
+        let client = |config: &str| {
+            compare("192.0.2.9 1 10.0.0.5 22", &SshConfig(config.to_owned()), |_| vec![])
+                .unwrap()
+                .client
+        };
         assert_eq!(client("hostname web1\nport 22\n"), "192.0.2.9".parse().ok());
         assert_eq!(client("hostname web1\nport 22\nproxyjump gate\n"), None);
     }

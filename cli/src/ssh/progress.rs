@@ -1,6 +1,7 @@
 //! Runs a long step on a server, and prints its progress lines as they arrive.
 
 use std::io::{self, Write};
+use std::process::{Child, Output, Stdio};
 
 use baton_api::exit::CommandError;
 use baton_provision::provisioning::PROGRESS_PREFIX;
@@ -13,7 +14,8 @@ const STDERR_BYTES_MAX: usize = 64 * 1024;
 
 /// Receives the step's standard error. Prints progress lines at once, and buffers the rest.
 struct ProgressFilter<'a> {
-    server: &'a str,
+    /// Start of each printed line.
+    prefix: &'a str,
     /// Lines that are not progress lines, followed by the incomplete last line.
     buffer: Vec<u8>,
     line_start: usize,
@@ -28,8 +30,8 @@ impl Write for ProgressFilter<'_> {
                     self.buffer[self.line_start..].strip_prefix(PROGRESS_PREFIX.as_bytes())
                 {
                     eprint_line(&format!(
-                        "{}: {}",
-                        self.server,
+                        "{}{}",
+                        self.prefix,
                         single_line(String::from_utf8_lossy(text).trim_end())
                     ));
                     self.buffer.truncate(self.line_start);
@@ -45,24 +47,41 @@ impl Write for ProgressFilter<'_> {
     }
 }
 
+fn finish(child: Child, prefix: &str) -> Result<Output, CommandError> {
+    let mut stdout = Vec::new();
+    let mut filter = ProgressFilter { prefix, buffer: Vec::new(), line_start: 0 };
+    let status =
+        tokio::task::block_in_place(|| shell::forward_output(child, &mut stdout, &mut filter))
+            .map_err(CommandError::error)?;
+    Ok(Output { status, stdout, stderr: filter.buffer })
+}
+
+/// Like [`SshSession::run`], but prints progress lines while the script runs.
+pub fn run(
+    server: &SshSession,
+    script: &str,
+    input: Input<'_>,
+) -> Result<ScriptOutput, CommandError> {
+    let output =
+        finish(server.start(script, input)?, &format!("{}: ", without_user(&server.host)))?;
+    server.check_connection(output.status)?;
+    Ok(ScriptOutput::from_output(&output))
+}
+
+/// Like [`run`], on this server. The lines stay marked as progress, for a `baton` that runs this one.
+pub fn run_local(script: &str, input: Input<'_>) -> Result<ScriptOutput, CommandError> {
+    let mut command = shell(&shell::with_markers(script));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = super::start(command, None, input)
+        .map_err(|error| CommandError::error(format!("sh: {error}")))?;
+    Ok(ScriptOutput::from_output(&finish(child, PROGRESS_PREFIX)?))
+}
+
 /// Like [`SshSession::run_json`], but prints progress lines while the command runs.
 pub fn run_json<T: DeserializeOwned>(
     server: &SshSession,
     args: &str,
     input: &str,
 ) -> Result<T, CommandError> {
-    let child = server.start(&format!("exec baton {args} -o json"), Input::Text(input))?;
-    let (mut stdout, mut filter) = (
-        Vec::new(),
-        ProgressFilter { server: without_user(&server.host), buffer: Vec::new(), line_start: 0 },
-    );
-    let status =
-        tokio::task::block_in_place(|| shell::forward_output(child, &mut stdout, &mut filter))
-            .map_err(CommandError::error)?;
-    server.check_connection(status)?;
-    server.parse_response(&ScriptOutput::from_output(&std::process::Output {
-        status,
-        stdout,
-        stderr: filter.buffer,
-    }))
+    server.parse_response(&run(server, &format!("exec baton {args} -o json"), Input::Text(input))?)
 }

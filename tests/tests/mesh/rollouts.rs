@@ -220,3 +220,39 @@ fn a_node_finds_the_mesh_again_when_its_bootstrap_address_is_gone() {
         (status["connected"] == 3 && status["leader"].is_string()).then_some(())
     });
 }
+
+#[test]
+fn plan_that_allows_downtime_does_not_count_a_dead_server() {
+    let mut mesh = TestMesh::start(3, "1");
+    mesh.deploy("v1");
+    let leader = mesh.leader();
+    mesh.kill_daemon((leader + 1) % 3);
+    let plan = format!("plan {} -g web --version v2", mesh.release("v2", ""));
+    let unavailable = |options: &str| {
+        let arguments = format!("{plan} -o json{options}");
+        let output = mesh.cli(leader, &Vec::from_iter(arguments.split(' ')));
+        let plan: serde_json::Value = serde_json::from_str(&output.stdout).ok()?;
+        Some(plan["unavailable"].as_array()?.len())
+    };
+    wait("the plan names the dead server", || unavailable("").filter(|count| *count == 1));
+    assert_eq!(unavailable(" --allow-downtime"), Some(0));
+}
+
+#[test]
+fn messages_name_their_server_and_the_missing_one() {
+    let mut mesh = TestMesh::start(2, "1");
+    mesh.deploy("v1");
+    let name = |index| mesh.json(index, "status").unwrap()["node"].as_str().unwrap().to_owned();
+    let (founder, other) = (name(0), name(1));
+    let refusal = mesh.cli(1, &["token"]).assert_code(2).stderr;
+    let expected = format!("{other} does not hold the mesh's key: run this on {founder}, which");
+    assert!(refusal.contains(&expected), "{refusal}");
+
+    mesh.kill_daemon(0);
+    let expected =
+        format!("{other} reaches no leader (it has no connection to the voter {founder})");
+    wait("the rollout names the missing voter", || {
+        let output = mesh.cli(1, &["rollout", "show", "-g", "web"]);
+        output.stdout.contains(&expected).then_some(())
+    });
+}

@@ -209,10 +209,8 @@ fn format_rollout(view: &RolloutView) -> String {
         ]
     };
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
-    let stale_warning = view.leader.is_none().then_some(format!(
-        "this server reaches no leader, so this state may be old: {}",
-        suggest(Fix::doctor())
-    ));
+    let stale_warning = (view.no_leader.as_ref())
+        .map(|it| format!("{it}, so this state may be old: {}", suggest(Fix::doctor())));
     let reason: String = view
         .reason
         .iter()

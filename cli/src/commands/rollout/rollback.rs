@@ -72,10 +72,10 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let context = globals.client_context();
     let group = group.resolve_strict(&context.client).await?;
     let last_rollout = latest_rollout(globals, &group).await?;
-    if last_rollout.leader.is_none() {
-        eprint_line(
-            "this server reaches no leader, and waits for one. If it is cut off, use another server",
-        );
+    if let Some(missing_leader) = &last_rollout.no_leader {
+        eprint_line(&format!(
+            "{missing_leader}, and waits for one. If the voters run, use a server that reaches them"
+        ));
     }
     let has_limits = max_unavailable.is_some() || allow_downtime;
     let set_limits = async || {

@@ -244,7 +244,7 @@ async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), Strin
     // manager.
     let script =
         format!("exec setsid --wait sh -c {}", shell_quote(&package.kind.install_script()));
-    let output = tokio::task::block_in_place(|| run_local(&script, input));
+    let output = crate::ssh::progress::run_local(&script, input);
     package::check_installed(&output.map_err(|failed| failed.message)?)?;
     let check = || async {
         match tokio::time::timeout(DAEMON_START_TIMEOUT, globals.client().status()).await {

@@ -15,7 +15,7 @@ use baton_mesh::trust::token::JoinToken;
 use super::saved_mesh::MeshIdentity;
 use crate::package::{self, Package, ServerPlatform};
 use crate::provision::steps::{MeshHandle, SetupStep};
-use crate::ssh::{Input, SshSession, last_line, shell_quote, without_user};
+use crate::ssh::{Input, SshSession, last_line, progress, shell_quote, without_user};
 
 /// How long the leader may take to remove a server that has left.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -47,7 +47,8 @@ pub fn install(
     if package.is_installed_on(platform) {
         return Ok(false);
     }
-    let output = server.run(&package.kind.install_script(), Input::File(package.open()?))?;
+    let output =
+        progress::run(server, &package.kind.install_script(), Input::File(package.open()?))?;
     package::check_installed(&output)
         .map_err(|reason| CommandError::error(format!("{}: {reason}", server.host)))?;
     Ok(true)

@@ -49,6 +49,8 @@ pub struct MeshStatus {
     pub awaits_migration: bool,
     /// Voters of the log.
     pub voters: Vec<String>,
+    /// Member that has founded the mesh, unless it has left.
+    pub founder: Option<String>,
     /// Number of voters that can be lost without losing the quorum, with the links that exist.
     pub voters_to_spare: usize,
     /// Pairs of running members that lastingly have no connection to each other.
@@ -211,6 +213,7 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         voters_to_spare: links.voters_to_spare(now, &voter_nodes),
         missing_links,
         voters,
+        founder: cluster.founder().map(|node| cluster.node_name(node)),
         there_twice: duplicated_nodes,
         unreachable: Vec::new(),
         refused: None,

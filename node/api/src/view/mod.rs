@@ -20,6 +20,7 @@ mod join_token;
 mod level;
 mod maintenance;
 mod mesh;
+mod missing_leader;
 mod notice;
 mod overview;
 mod permit;

@@ -4,6 +4,7 @@
 //! after a stage. A server can run two instances of a service, each in its own slot; the spare is
 //! the one that is not in service.
 
+use super::missing_leader::MissingLeader;
 use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
@@ -88,6 +89,8 @@ pub struct RolloutView {
     pub over: bool,
     /// Leader of the log, as far as this node knows. Without a leader nothing more is granted.
     pub leader: Option<String>,
+    /// Why that node has no leader.
+    pub no_leader: Option<MissingLeader>,
     /// Current stage, counted from 1.
     pub stage: usize,
     /// Number of stages.
@@ -589,6 +592,7 @@ pub fn rollout_summary(
         paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { is_manual: true, .. }),
         over: is_over,
         leader: local_node.leader().map(|node| cluster.node_name(node)),
+        no_leader: MissingLeader::find(local_node),
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
         share_of_users: group.active_canary_stage().filter(|_| is_last).map(|stage| stage.share),

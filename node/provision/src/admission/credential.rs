@@ -23,7 +23,7 @@ pub async fn issue(
     mut rights: Rights,
     expires: Option<UnixTime>,
 ) -> Result<Signer, CommandError> {
-    let root_key = token::mesh_key(context)?;
+    let root_key = token::mesh_key(context).await?;
     let key = SecretKey::from_seed(keys::random_seed().map_err(CommandError::error)?);
     let permissions = std::mem::take(&mut rights.permissions);
     let signer = Signer::issue(&root_key, key, name, rights, expires);
@@ -64,7 +64,7 @@ pub async fn grant_deploy(
         return Ok(false);
     }
     let (root_key, deployments) =
-        (token::mesh_key(context)?, deployments.union(Scope::Only([group.clone()].into())));
+        (token::mesh_key(context).await?, deployments.union(Scope::Only([group.clone()].into())));
     let credential = Credential {
         mesh: MeshId(root_key.public()),
         key,

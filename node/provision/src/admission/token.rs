@@ -73,17 +73,30 @@ pub fn can_issue(context: &ClientContext) -> bool {
 }
 
 /// Returns the mesh's key, which signs tokens and credentials.
-pub fn mesh_key(context: &ClientContext) -> Result<SecretKey, CommandError> {
+pub async fn mesh_key(context: &ClientContext) -> Result<SecretKey, CommandError> {
     let dir = &context.data_dir;
-    let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
-    root.ok_or_else(|| {
-        let text = format!(
-            "this server does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
-                    lost, first run {} here",
-            suggest(Fix::recover())
-        );
-        CommandError::refused(format!("{text} (looked in {})", dir.display()))
-    })
+    if let Some(root) = keys::load(dir, KeyFile::Root).map_err(CommandError::error)? {
+        return Ok(root);
+    }
+    // Without a daemon, the message has no names.
+    let status = context.client.status().await.ok();
+    let (server, founder) = status.map(|it| (it.node, it.founder)).unwrap_or_default();
+    let advice = missing_key_advice(server.as_deref(), founder.as_deref());
+    Err(CommandError::refused(format!("{advice} (looked in {})", dir.display())))
+}
+
+fn missing_key_advice(server: Option<&str>, founder: Option<&str>) -> String {
+    let (name, recover) = (server.unwrap_or("this server"), suggest(Fix::recover()));
+    match founder.filter(|_| founder != server) {
+        Some(founder) => format!(
+            "{name} does not hold the mesh's key: run this on {founder}, which founded the mesh. \
+             Only if {founder} is lost for good, first run {recover} on {name}"
+        ),
+        None => format!(
+            "{name} does not hold the mesh's key: run this on the server that has it. If that server \
+             is lost, first run {recover} on {name}"
+        ),
+    }
 }
 
 /// Makes a token, and announces it to the mesh.
@@ -92,7 +105,7 @@ pub async fn issue(
     options: JoinTokenOptions,
 ) -> Result<JoinToken, CommandError> {
     let dir = &context.data_dir;
-    let root = mesh_key(context)?;
+    let root = mesh_key(context).await?;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
     let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
     let mesh =

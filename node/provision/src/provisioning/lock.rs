@@ -14,7 +14,7 @@ use super::change::path_error;
 const LOCK_PATH: &str = "/run/baton-preparation.lock";
 
 /// Time for which a command waits for another one, or for apt.
-pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Marks a line of progress, which a laptop shows at once.
 pub const PROGRESS_PREFIX: &str = "... ";

@@ -54,7 +54,7 @@ use baton_host::config::{self, Config};
 use baton_host::provisioning_records::{self as records, UnfinishedProvisioning};
 use change::PlanStep;
 use local_machine::LocalMachine;
-pub use lock::PROGRESS_PREFIX;
+pub use lock::{LOCK_TIMEOUT, PROGRESS_PREFIX};
 use plan::{ProvisionAction, ProvisioningPlan};
 pub use request::{GroupBlueprint, GroupRole, ProvisionRequest};
 

@@ -1,6 +1,7 @@
 //! Provisioning of bare servers with real apt. It converges after any interruption, installs the
 //! admin's config snippets, and cleans up when a group is removed.
 
+mod first_boot;
 mod interruptions;
 mod removal;
 mod snippets;
