@@ -9,6 +9,7 @@ use baton_base::collect::CollectTree as _;
 use baton_host::config::Config;
 use baton_host::site::{self, SiteEdition};
 use baton_protocol::node::Input;
+use baton_traffic::balancer::local::BalancerEvent;
 
 use crate::driver::NodeHandle;
 
@@ -24,8 +25,9 @@ pub(crate) async fn report(node: NodeHandle, config: Arc<Config>) {
                 && SiteEdition::detect(group) == SiteEdition::First
         });
         let groups = sites.map(|(group, _)| group.clone()).collect_set();
-        if groups != reported_groups {
-            node.feed(Input::OldSites(groups.clone())).await;
+        for group in &groups ^ &reported_groups {
+            let event = BalancerEvent::LacksRules(groups.contains(&group));
+            node.feed(Input::Balancer(group, event)).await;
         }
         if groups.is_empty() {
             return;

@@ -12,6 +12,7 @@ use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::worker::state::WorkerLimits;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::visit::real_site::SiteVisitResult;
 
 use crate::engine::event::{Event, Host};
@@ -138,9 +139,9 @@ impl World {
             DaemonEvent::ChunkWritten { daemon_run, from, transfer } => {
                 self.write_chunk(host, daemon_run, from, transfer)
             }
-            DaemonEvent::SiteVisited { daemon_run, visit } => {
-                self.is_current_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
-            }
+            DaemonEvent::SiteVisited { daemon_run, visit } => self
+                .is_current_run(host, daemon_run)
+                .then(|| Input::Balancer(group(), BalancerEvent::Visited(*visit))),
             // The service keeps running, like a unit that baton has only adopted. The daemon then
             // restarts without the group.
             DaemonEvent::Cleared { daemon_run } => {

@@ -17,6 +17,7 @@ use baton_base::time::Instant;
 use baton_guard::request_counts::{Details, RequestCount};
 use baton_guard::routes::counts::{RequestOutcome, RouteCount};
 use baton_protocol::node::Input;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::balancer::reading::{
     AgentCheckState, BackendServer as Seen, BalancerStatus, Weighting,
 };
@@ -385,7 +386,7 @@ impl World {
         self.schedule_in(TICK, Event::BalancerTick);
         if let Some(status) = status {
             self.announce_site(host);
-            self.feed(host, Input::Balancer(group(), status));
+            self.feed(host, Input::Balancer(group(), BalancerEvent::Status(status)));
         }
     }
 

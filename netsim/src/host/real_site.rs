@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_protocol::node::Input;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
 use baton_traffic::visit::{BalancerSite, VisitResponse, VisitResult};
 
@@ -25,9 +26,12 @@ impl World {
         let is_unknown = self.hosts[host]
             .daemon
             .as_ref()
-            .is_some_and(|daemon| daemon.agent().site(&group()).is_none());
+            .is_some_and(|daemon| !daemon.agent().balancer().sites.contains_key(&group()));
         if is_unknown && self.load().is_some_and(|load| load.routes > 0) {
-            self.feed(host, Input::Site(group(), Some(BalancerSite::default())));
+            self.feed(
+                host,
+                Input::Balancer(group(), BalancerEvent::Site(Some(BalancerSite::default()))),
+            );
         }
     }
 

@@ -9,6 +9,7 @@ use baton_protocol::node::Input;
 use baton_rollout::job::agent::JobAction;
 use baton_rollout::task::agent::TaskAction;
 use baton_rollout::worker::state::WorkerLimits;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::site::closure::{ClosureReport, SiteClosure};
 
 use super::{Driver, active_slot};
@@ -78,8 +79,8 @@ impl Driver {
             .filter(|_| self.config.balancer.backends.contains_key(group));
         let closure =
             closure.or_else(|| Some((behind_haproxy?.maintenance()?.id, SiteClosure::Incomplete)));
-        if self.node.agent().closure(group) != closure {
-            self.feed(Input::Closure(group.clone(), closure));
+        if self.node.agent().balancer().closures.get(group) != closure.as_ref() {
+            self.feed(Input::Balancer(group.clone(), BalancerEvent::Closure(closure)));
         }
     }
 

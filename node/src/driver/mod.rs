@@ -55,6 +55,7 @@ use baton_mesh::swarm::TransferCommand;
 use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Input, Node, Output};
 use baton_rollout::permit::state::Permit;
+use baton_traffic::balancer::local::BalancerEvent;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -390,13 +391,13 @@ impl Driver {
                 Some(result) = inputs.gate_results.recv() => self.feed(result),
                 Some(BalancerObservation { group, status, warnings: balancer_warnings, site, closure }) = inputs.balancer_samples.recv() => {
                     self.report_site_closure(&group, closure);
-                    if self.node.agent().config_warnings().get(&group).map_or(&[][..], Vec::as_slice) != balancer_warnings {
-                        self.feed(Input::BalancerWarnings(group.clone(), balancer_warnings));
+                    if self.node.agent().balancer().warnings.get(&group).map_or(&[][..], Vec::as_slice) != balancer_warnings {
+                        self.feed(Input::Balancer(group.clone(), BalancerEvent::Warnings(balancer_warnings)));
                     }
-                    if self.node.agent().site(&group) != site.as_ref() {
-                        self.feed(Input::Site(group.clone(), site));
+                    if self.node.agent().balancer().sites.get(&group) != site.as_ref() {
+                        self.feed(Input::Balancer(group.clone(), BalancerEvent::Site(site)));
                     }
-                    self.feed(Input::Balancer(group, status));
+                    self.feed(Input::Balancer(group, BalancerEvent::Status(status)));
                 }
                 Some(seed_event) = self.seeds.next() => self.handle_seed_event(seed_event),
                 Some(first) = inputs.net_events.recv() => {

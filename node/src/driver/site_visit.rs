@@ -12,6 +12,7 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_protocol::node::Input;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::visit::real_site::{
     FILES_MAX, SITE_VISIT_TIMEOUT, ServingRelease, SiteVisitRequest, SiteVisitResult,
 };
@@ -62,7 +63,7 @@ impl Driver {
                     .filter_map(|(side, tour)| Some((side, &tour.resources.first()?.response))),
             );
             tracing::info!(%group, ?pages, is_whole, "visited the real site");
-            let _ = gate_tx.send(Input::SiteVisited(group, visit)).await;
+            let _ = gate_tx.send(Input::Balancer(group, BalancerEvent::Visited(visit))).await;
         });
     }
 }

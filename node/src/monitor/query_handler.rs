@@ -146,8 +146,8 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                 payload.respond(from, node, config, &log_read_permits)
             }
             NodeQuery::Site(group) => {
-                let is_http =
-                    node.agent().site(&group).is_some() && node.agent().closure(&group).is_none();
+                let is_http = node.agent().balancer().sites.contains_key(&group)
+                    && !node.agent().balancer().closures.contains_key(&group);
                 let group_state = node.cluster().groups().get(&group);
                 let releases = group_state.into_iter().flat_map(|known| {
                     known

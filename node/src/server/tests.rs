@@ -16,6 +16,7 @@ use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
 use baton_release::header::{SignHeader as _, SourceKind};
 use baton_rollout::rollout::state::RolloutDirection;
 use baton_spec::service::MINIMAL_FILE;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::balancer::ports::Ports;
 use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, BalancerStatus};
 use tempfile::tempdir;
@@ -169,7 +170,7 @@ fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
     let server = BackendServer { state, agent_check: agent, ..BackendServer::up() };
     let status = BalancerStatus::Seen([("web1".parse().unwrap(), server)].into());
     for _ in 0..5 {
-        founder.handle(Input::Balancer(web(), status.clone()));
+        founder.handle(Input::Balancer(web(), BalancerEvent::Status(status.clone())));
         founder.advance(1);
     }
     let unasked = warnings(&founder);

@@ -72,12 +72,11 @@ use baton_rollout::task::agent::{TaskAction, TaskHolder};
 use baton_rollout::task::state::TaskOutcome;
 use baton_rollout::worker::agent::WorkerLimitTracker;
 use baton_rollout::worker::state::WorkerLimits;
-use baton_traffic::balancer::config_warning;
-use baton_traffic::balancer::config_warning::{BalancerConfigWarning, CONFIG_WARNINGS_MAX};
-use baton_traffic::balancer::reading::{BalancerReading, BalancerStatus, TrafficUpdate};
-use baton_traffic::site::closure::ClosureReport;
-use baton_traffic::visit::real_site::{SiteVisitRequest, SiteVisitResult, SiteVisits};
-use baton_traffic::visit::{BalancerSite, VisitMessage};
+use baton_traffic::balancer::local::BalancerEvent;
+use baton_traffic::balancer::local::LocalSites;
+use baton_traffic::balancer::reading::TrafficUpdate;
+use baton_traffic::visit::VisitMessage;
+use baton_traffic::visit::real_site::SiteVisitRequest;
 
 /// Time without progress after which a release's missing chunks are requested again. The swarm
 /// recovers from losses sooner; this timeout covers the losses that it does not notice.
@@ -85,9 +84,6 @@ const STALL_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(15);
 
 /// How long a release is kept after a user last requested it.
 const REQUEST_RETENTION: core::time::Duration = core::time::Duration::from_secs(60);
-
-/// Maximum age of a balancer reading in a report: four times the polling interval.
-const READING_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -119,20 +115,10 @@ pub enum Input {
     Cleared(GroupName, ServiceRemains),
     /// All workers that these limits forbid have stopped.
     WorkersLimited(GroupName, WorkerLimits),
-    /// How far the local balancer has closed the sites of a group that is in maintenance.
-    Closure(GroupName, Option<ClosureReport>),
-    /// Status of the local balancer for a group.
-    BalancerStatus(GroupName, BalancerStatus),
-    /// Groups whose local nginx site is still the one that baton 0.5 set up.
-    OldSites(BTreeSet<GroupName>),
-    /// All warnings about the configuration of the local balancer.
-    ConfigWarnings(GroupName, Vec<BalancerConfigWarning>),
-    /// The local balancer's site for a group, if the balancer reaches the group by HTTP.
-    Site(GroupName, Option<BalancerSite>),
+    /// News of the balancer on this machine.
+    Balancer(GroupName, BalancerEvent),
     /// Message from the leader about the visits of a group.
     VisitMessage(GroupName, VisitMessage),
-    /// Result of the visit of a real site.
-    SiteVisited(GroupName, SiteVisitResult),
     /// Result of a measurement.
     Measured(GateMeasurement, GateResult),
     /// The leader's summary of the traffic to a group's service. The permit is the one that this
@@ -179,14 +165,6 @@ pub enum Output {
 }
 
 #[derive(Debug)]
-struct LatestReading {
-    at: Instant,
-    /// Last report round that this node had seen when the reading arrived.
-    round: Round,
-    reading: BalancerReading,
-}
-
-#[derive(Debug)]
 pub struct Agent {
     incarnation: Incarnation,
     journals: BTreeMap<GroupName, Journal>,
@@ -197,7 +175,6 @@ pub struct Agent {
     jobs: JobHolder,
     removed_groups: RemovedGroups,
     worker_limits: WorkerLimitTracker,
-    site_closures: BTreeMap<GroupName, ClosureReport>,
     release_manager: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
@@ -212,11 +189,7 @@ pub struct Agent {
     /// For each release being fetched: its share on disk in thousandths, and since when that has
     /// not changed.
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
-    readings: BTreeMap<GroupName, LatestReading>,
-    config_warnings: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
-    old_sites: BTreeSet<GroupName>,
-    sites: BTreeMap<GroupName, BalancerSite>,
-    site_visits: SiteVisits,
+    balancer: LocalSites,
     gates: GateMonitor,
     round: Round,
     last_report: Option<HealthReport>,
@@ -261,7 +234,6 @@ impl Agent {
             jobs: JobHolder::new(nonce),
             removed_groups: RemovedGroups::default(),
             worker_limits: WorkerLimitTracker::default(),
-            site_closures: BTreeMap::new(),
             release_manager: ReleaseManager::new(mesh),
             last_seeded: None,
             requested_releases: BTreeMap::new(),
@@ -269,11 +241,7 @@ impl Agent {
             unassigned_processes: BTreeMap::new(),
             reported_settings: BTreeMap::new(),
             progress: BTreeMap::new(),
-            readings: BTreeMap::new(),
-            config_warnings: BTreeMap::new(),
-            old_sites: BTreeSet::new(),
-            sites: BTreeMap::new(),
-            site_visits: SiteVisits::default(),
+            balancer: LocalSites::default(),
             gates: GateMonitor::new(gates),
             round: Round::default(),
             last_report: None,
@@ -282,6 +250,10 @@ impl Agent {
             rng,
             outputs: VecDeque::new(),
         }
+    }
+
+    pub fn balancer(&self) -> &LocalSites {
+        &self.balancer
     }
 
     pub fn release_manager(&self) -> &ReleaseManager {
@@ -322,7 +294,6 @@ impl Agent {
             .controllers
             .iter()
             .map(|(name, controller)| (name.clone(), controller.report(now)));
-        let readings = self.readings.iter().filter(|(_, it)| now.since(it.at) <= READING_AGE_MAX);
         let report = HealthReport {
             round: self.round,
             incarnation: self.incarnation,
@@ -336,39 +307,21 @@ impl Agent {
                 .collect_set(),
             services: services.collect_map(),
             withdrawn_under: self.withdrawn_under(),
-            balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect_map(),
+            balancers: self.balancer.fresh_readings(now),
             gates: self.gates.readings(),
-            sites: self.sites.clone(),
-            old_sites: self.old_sites.clone(),
-            site_visits: self.site_visits.report(now),
+            sites: self.balancer.sites.clone(),
+            old_sites: self.balancer.without_rules.clone(),
+            site_visits: self.balancer.visits.report(now),
             worker_limits: self.worker_limits.applied.clone(),
-            site_closures: self.site_closures.clone(),
+            site_closures: self.balancer.closures.clone(),
             // The node adds these three.
             unreached_members: BTreeSet::new(),
             write_fault: None,
             lost_voter: None,
-            config_warnings: self
-                .config_warnings
-                .iter()
-                .map(|(name, warnings)| (name.clone(), config_warning::for_leader(warnings)))
-                .filter(|(_, it)| !it.is_empty())
-                .collect_map(),
+            config_warnings: self.balancer.warnings_for_leader(),
         };
         // The leader may run an older baton, and would hang up on a report with newer fields.
         codec::without_fields_above(self.desired.level.max(Level::PREVIOUS), report)
-    }
-
-    pub fn config_warnings(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {
-        &self.config_warnings
-    }
-
-    /// Returns how far this balancer has closed the sites of a group.
-    pub fn closure(&self, group: &GroupName) -> Option<ClosureReport> {
-        self.site_closures.get(group).copied()
-    }
-
-    pub fn site(&self, group: &GroupName) -> Option<&BalancerSite> {
-        self.sites.get(group)
     }
 
     /// Whether a service must move to another release, but prepares for it only once the rollout
@@ -766,14 +719,6 @@ impl Agent {
         }
     }
 
-    /// Records a balancer reading. Each reading starts after the previous one has arrived, so it
-    /// shows a later state.
-    fn on_balancer_status(&mut self, now: Instant, name: GroupName, status: BalancerStatus) {
-        let round = self.readings.get(&name).map(|last| last.round).unwrap_or_default();
-        let reading = BalancerReading { round, status };
-        self.readings.insert(name, LatestReading { at: now, round: self.round, reading });
-    }
-
     fn on_store_event(&mut self, now: Instant, event: StoreEvent) {
         if let StoreEvent::Offered { header, .. }
         | StoreEvent::Present { header, origin: true, .. } = &event
@@ -839,29 +784,15 @@ impl Machine for Agent {
                 self.prune_releases();
             }
             Input::Cleared(name, remains) => self.forget_service(now, name, remains),
-            Input::BalancerStatus(name, status) => self.on_balancer_status(now, name, status),
-            Input::ConfigWarnings(name, mut warnings) => {
-                warnings.truncate(CONFIG_WARNINGS_MAX);
-                self.config_warnings.insert(name, warnings);
-            }
+            Input::Balancer(name, event) => self.balancer.observe(now, self.round, name, event),
             Input::WorkersLimited(name, limits) => self.worker_limits.confirm(name, limits),
-            Input::Closure(name, closure) => {
-                self.site_closures.remove(&name);
-                self.site_closures.extend(closure.map(|closure| (name, closure)));
-            }
-            Input::OldSites(groups) => self.old_sites = groups,
-            Input::Site(name, site) => {
-                self.sites.remove(&name);
-                self.sites.extend(site.map(|it| (name, it)));
-            }
             Input::VisitMessage(name, VisitMessage::RealSite(request)) => {
-                if self.sites.contains_key(&name)
-                    && self.site_visits.try_begin(now, &name, &request)
+                if self.balancer.sites.contains_key(&name)
+                    && self.balancer.visits.try_begin(now, &name, &request)
                 {
                     self.outputs.push_back(Output::VisitSite(name, request));
                 }
             }
-            Input::SiteVisited(name, visit) => self.site_visits.on_ended(now, name, visit),
             Input::VisitMessage(name, message) => {
                 self.with_controller(now, &name, |controller, context| {
                     controller.on_visit_message(context, message)

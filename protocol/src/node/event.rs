@@ -49,12 +49,9 @@ use baton_rollout::settings::snippets::SnippetsCommand;
 use baton_rollout::task::agent::TaskAction;
 use baton_rollout::task::state::TaskOutcome;
 use baton_rollout::worker::state::WorkerLimits;
-use baton_traffic::balancer::config_warning::BalancerConfigWarning;
-use baton_traffic::balancer::reading::BalancerStatus;
+use baton_traffic::balancer::local::BalancerEvent;
 use baton_traffic::balancer::state::CertificateReport;
-use baton_traffic::site::closure::ClosureReport;
-use baton_traffic::visit::BalancerSite;
-use baton_traffic::visit::real_site::{SiteVisitRequest, SiteVisitResult};
+use baton_traffic::visit::real_site::SiteVisitRequest;
 
 /// Event that the driver reports to a node.
 #[derive(Clone, Debug)]
@@ -88,20 +85,10 @@ pub enum Input {
     Cleared(GroupName, ServiceRemains),
     /// All workers that these limits forbid have stopped.
     WorkersLimited(GroupName, WorkerLimits),
-    /// State of the local balancer's sites for a group in maintenance.
-    Closure(GroupName, Option<ClosureReport>),
-    /// Status that was read from the local balancer, for a group that this node watches.
-    Balancer(GroupName, BalancerStatus),
-    /// All warnings about the local balancer's configuration.
-    BalancerWarnings(GroupName, Vec<BalancerConfigWarning>),
-    /// The balancer's site for a group, if the balancer reaches the group by HTTP.
-    Site(GroupName, Option<BalancerSite>),
-    /// Groups whose nginx site is still the one that baton 0.5 set up.
-    OldSites(std::collections::BTreeSet<GroupName>),
+    /// News of the balancer on this machine.
+    Balancer(GroupName, BalancerEvent),
     /// The runtime has measured a gate.
     Measured(GateMeasurement, GateResult),
-    /// Result of a visit of the live site.
-    SiteVisited(GroupName, SiteVisitResult),
     /// The addresses of this machine have changed.
     Addresses(Vec<NodeAddress>),
     /// The runtime has searched for a twin: another daemon with this node's key.

@@ -251,24 +251,11 @@ impl Node {
             Input::Cleared(group, remains) => {
                 self.agent.handle(now, baton_agent::Input::Cleared(group, remains));
             }
-            Input::Balancer(group, status) => {
-                self.agent.handle(now, baton_agent::Input::BalancerStatus(group, status));
-            }
-            Input::BalancerWarnings(group, warnings) => {
-                self.agent.handle(now, baton_agent::Input::ConfigWarnings(group, warnings));
+            Input::Balancer(group, event) => {
+                self.agent.handle(now, baton_agent::Input::Balancer(group, event))
             }
             Input::WorkersLimited(group, limits) => {
                 self.agent.handle(now, baton_agent::Input::WorkersLimited(group, limits))
-            }
-            Input::Closure(group, closure) => {
-                self.agent.handle(now, baton_agent::Input::Closure(group, closure))
-            }
-            Input::OldSites(groups) => self.agent.handle(now, baton_agent::Input::OldSites(groups)),
-            Input::Site(group, site) => {
-                self.agent.handle(now, baton_agent::Input::Site(group, site))
-            }
-            Input::SiteVisited(group, visit) => {
-                self.agent.handle(now, baton_agent::Input::SiteVisited(group, visit))
             }
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, baton_agent::Input::Measured(measurement, result));

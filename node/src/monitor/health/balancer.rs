@@ -74,7 +74,8 @@ pub(super) async fn problems(
 pub(super) fn warnings(node: &Node) -> Vec<BalancerWarning> {
     let all_warnings = node
         .agent()
-        .config_warnings()
+        .balancer()
+        .warnings
         .iter()
         .flat_map(|(name, group_warnings)| group_warnings.iter().map(move |it| (name, it)));
     let matters = |(name, warning): &(&GroupName, &BalancerConfigWarning)| {

@@ -50,7 +50,7 @@ impl ConfigImpact {
 
 /// Returns the warnings that go to the leader with each report: the first one of each impact,
 /// except `Overridden`.
-pub fn for_leader(warnings: &[BalancerConfigWarning]) -> Vec<BalancerConfigWarning> {
+pub(super) fn for_leader(warnings: &[BalancerConfigWarning]) -> Vec<BalancerConfigWarning> {
     let mut selected_warnings =
         Vec::from_iter(warnings.iter().filter(|it| it.impact != ConfigImpact::Overridden));
     selected_warnings.sort_by_key(|it| it.impact);

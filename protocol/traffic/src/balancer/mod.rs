@@ -4,6 +4,7 @@ pub mod config_warning;
 pub mod cookie;
 pub mod external;
 pub mod group;
+pub mod local;
 pub mod ports;
 pub mod reading;
 pub mod state;
