@@ -18,8 +18,8 @@ pub(crate) fn assert_matches(file: &str, golden: &str, values: &[(&str, Vec<u8>)
     let actual: String = values.iter().map(line).collect();
     assert!(
         actual == golden,
-        "the format has changed. Nodes of two versions talk to each other, and read each other's disks: \
-         mark what is new as docs/reference/formats.md says. Lines may only be added to protocol/golden/{file}. It \
-         would become:\n{actual}"
+        "the format has changed. Nodes of two versions talk to each other, and read each other's \
+         disks: mark what is new as docs/reference/formats.md says. Lines may only be added to \
+         protocol/golden/{file}. It would become:\n{actual}"
     );
 }

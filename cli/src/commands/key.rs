@@ -12,8 +12,7 @@ use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyName, MeshId, ServiceName};
 use baton_base::time::UnixTime;
-use baton_host::daemon;
-use baton_host::keys;
+use baton_host::{daemon, keys};
 use baton_mesh::trust::credential::{
     Credential, Permission, Rights, Scope, SignedCredential, Signer,
 };

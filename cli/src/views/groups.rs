@@ -9,8 +9,7 @@ use baton_document::policy::RolloutStrategy;
 use baton_document::policy::absence::AbsentAfter;
 
 use super::format_commit;
-use crate::terminal::output::single_line;
-use crate::terminal::output::{joined_or_dash, or_dash, table};
+use crate::terminal::output::{joined_or_dash, or_dash, single_line, table};
 
 pub fn groups_table(groups: &[GroupView]) -> String {
     let row = |group: &GroupView| {

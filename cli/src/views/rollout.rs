@@ -17,8 +17,7 @@ use baton_api::view::{
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
-use baton_rollout::legacy_text;
-use baton_rollout::legacy_text::describe_left_open;
+use baton_rollout::legacy_text::{self, describe_left_open};
 use baton_rollout::rollout::state::SwitchStep;
 use indicatif::ProgressBar;
 use serde_json::json;

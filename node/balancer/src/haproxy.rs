@@ -19,8 +19,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::BalancerObservation;
-use super::LocalBalancer;
 use super::haproxy_config::managed_upstream::ManagedUpstream;
 use super::haproxy_config::update::ServerListUpdate;
 use super::haproxy_latency::LatencyTracker;
@@ -28,6 +26,7 @@ use super::haproxy_processes::OldConnectionCounter;
 use super::haproxy_stats::{self, ConfiguredWeights};
 use super::site_frontend::{self, FrontendLookup};
 use super::state_file::{self, StateFile};
+use super::{BalancerObservation, LocalBalancer};
 
 /// HAProxy normally responds within milliseconds.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,8 +10,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
 use baton_base::slot::ServerName;
 use baton_guard::request_counts::{Details, RequestCount};
-use baton_traffic::balancer::reading::FAILS_CHECK;
-use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, Weighting};
+use baton_traffic::balancer::reading::{AgentCheckState, BackendServer, FAILS_CHECK, Weighting};
 use baton_traffic::balancer::weight::Weight;
 
 use crate::haproxy_latency::LatencySample;

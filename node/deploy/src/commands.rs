@@ -125,8 +125,7 @@ mod tests {
     use baton_host::store::{PackRequest, Store};
     use baton_mesh::trust::credential::{Rights, Signer};
     use baton_mesh::trust::key::SecretKey;
-    use baton_release::header::SignHeader as _;
-    use baton_release::header::SourceKind;
+    use baton_release::header::{SignHeader as _, SourceKind};
     use baton_rollout::log::command::NewRollout;
     use baton_rollout::rollout::state::RolloutDirection;
     use baton_spec::service::MINIMAL_FILE;

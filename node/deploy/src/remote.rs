@@ -9,8 +9,7 @@ use std::time::Duration;
 use crate::facts;
 use baton_base::id::{GroupName, Version};
 use baton_mesh::trust::credential::{Rights, Scope};
-use baton_release::header::SourceKind;
-use baton_release::header::{Header, ReadHeader as _};
+use baton_release::header::{Header, ReadHeader as _, SourceKind};
 use baton_release::origin::Origin;
 use baton_release::trust::release;
 

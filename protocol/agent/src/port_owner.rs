@@ -7,8 +7,7 @@
 use core::fmt;
 use core::net::SocketAddr;
 
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_problem::fix::Fix;
 
 /// Socket that listens on the port of a group.
@@ -129,8 +128,9 @@ impl PortCheck {
             return PortCheckResult::Passed;
         };
         let message = format!(
-            "port {} belongs to {process}, and not to the release. Stop that process. If it passes the requests on to the \
-             release, write port_owner = \"{}\" into the group's table in node.toml, and run there: {}",
+            "port {} belongs to {process}, and not to the release. Stop that process. If it \
+             passes the requests on to the release, write port_owner = \"{}\" into the group's \
+             table in node.toml, and run there: {}",
             address.port(),
             process.port_owner_value(),
             Fix::reload_config()

@@ -136,8 +136,9 @@ impl ListCandidate {
         Some(members.chain(former_members).map(with_address).collect())
     }
 
-    /// Lets the new members that are held back for a failing page into the list, if the balancer is seen
-    /// to send to no server. Their agent-check takes them out again when another server is back.
+    /// Lets the new members that are held back for a failing page into the list, if the balancer is
+    /// seen to send to no server. Their agent-check takes them out again when another server is
+    /// back.
     pub fn add_last_resorts(
         members: &mut [Self],
         cluster: &ClusterState,

@@ -35,7 +35,8 @@ pub enum ProbeFailure {
     /// or 421.
     #[error("{0}")]
     Rejected(String),
-    /// The service responds with a status from 500 on, except 503, with which it asks for more time.
+    /// The service responds with a status from 500 on, except 503, with which it asks for more
+    /// time.
     #[error("{0}")]
     ServerError(String),
 }
@@ -147,8 +148,8 @@ pub enum ServiceEvent {
     ListensLocally(IpAddr),
     /// The process has no IPv6 socket. This also comes before its first successful probe.
     ListensOnIpv4Only,
-    /// Whether the release's `baton.toml` names its `ready.deadline`. This comes before the result of
-    /// a start.
+    /// Whether the release's `baton.toml` names its `ready.deadline`. This comes before the result
+    /// of a start.
     ExplicitDeadline(bool),
     /// Whether a balancer checks the health path of the whole server, rather than that of a single
     /// slot.

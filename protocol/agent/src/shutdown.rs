@@ -11,8 +11,7 @@
 
 use core::time::Duration;
 
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_spec::service::DrainSpec;
 

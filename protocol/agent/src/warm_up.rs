@@ -7,8 +7,7 @@
 
 use core::time::Duration;
 
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Time that the instance in one slot needs before it accepts connections.

@@ -16,7 +16,8 @@ pub enum IdError {
     /// The name is empty, too long, starts with one of `. _ -`, or has characters other than
     /// `a-z A-Z 0-9 . _ -`.
     #[error(
-        "\"{0}\" is not a name: use 1 to {NAME_BYTES_MAX} of a-z A-Z 0-9 . _ -, the first a letter or digit"
+        "\"{0}\" is not a name: use 1 to {NAME_BYTES_MAX} of a-z A-Z 0-9 . _ -, the first a \
+         letter or digit"
     )]
     Name(String),
     /// The text is not 64 hexadecimal digits.
@@ -408,7 +409,8 @@ impl FromStr for RolloutId {
 #[serde(transparent)]
 pub struct MaintenanceId(pub LogIndex);
 
-/// Permit (the leader's permission to disrupt a server), identified by the log index of the entry that granted it and its position among the permits of that entry.
+/// Permit (the leader's permission to disrupt a server), identified by the log index of the entry
+/// that granted it and its position among the permits of that entry.
 #[derive(
     Clone,
     Copy,

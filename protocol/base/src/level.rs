@@ -1,8 +1,8 @@
 //! Compatibility levels. A level is a numbered set of byte formats and of rules for applying the
 //! log.
 //!
-//! A daemon reads the formats of all levels, but has the rules of only two: its own, and those of the
-//! release before it. A mesh uses one level at a time. See `docs/reference/formats.md`.
+//! A daemon reads the formats of all levels, but has the rules of only two: its own, and those of
+//! the release before it. A mesh uses one level at a time. See `docs/reference/formats.md`.
 
 use serde::{Deserialize, Serialize};
 

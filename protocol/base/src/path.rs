@@ -24,7 +24,8 @@ pub enum PathError {
     Nul(String),
     /// The path or one of its components is too long for a file system.
     #[error(
-        "a path of {0} bytes starts with \"{1}\": at most {PATH_BYTES_MAX} are allowed, and {PATH_COMPONENT_BYTES_MAX} in a component"
+        "a path of {0} bytes starts with \"{1}\": at most {PATH_BYTES_MAX} are allowed, and \
+         {PATH_COMPONENT_BYTES_MAX} in a component"
     )]
     TooLong(usize, String),
 }

@@ -1,5 +1,6 @@
-//! The keys `directory`, `activate`, `check` and `owner` of a group's document. They give power over a
-//! machine, so no daemon acts on them: they reach a server's `node.toml` only through a command that root runs.
+//! The keys `directory`, `activate`, `check` and `owner` of a group's document. They give power
+//! over a machine, so no daemon acts on them: they reach a server's `node.toml` only through a
+//! command that root runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,8 @@ pub fn is_url(check: &str) -> bool {
     })
 }
 
-/// Checks a `check`. An address without its scheme would run as a command, and fail only in a rollout.
+/// Checks a `check`. An address without its scheme would run as a command, and fail only in a
+/// rollout.
 pub fn parse_check(text: &str) -> Result<String, String> {
     let text = text.trim();
     let host_and_port = text.split('/').next().and_then(|authority| authority.rsplit_once(':'));
@@ -127,7 +129,8 @@ fn check_directory(path: &str) -> Result<(), String> {
         || path.contains([' ', ':', '%', '"', '\'', '\\', '$'])
     {
         return Err(format!(
-            "{:?} is no directory for a release. Write its full path, such as /srv/model, without a space or one of : % $ \" ' \\",
+            "{:?} is no directory for a release. Write its full path, such as /srv/model, \
+             without a space or one of : % $ \" ' \\",
             shorten(path, 60)
         ));
     }
@@ -136,7 +139,8 @@ fn check_directory(path: &str) -> Result<(), String> {
         SYSTEM_DIRECTORIES.split(' ').any(|it| it == path || pattern.as_deref() == Some(it));
     if is_system_directory || SYSTEM_TREES.iter().any(|tree| format!("{path}/").starts_with(tree)) {
         return Err(format!(
-            "{path} belongs to the system or a user, and a release would replace all that it holds. Name a directory of its own, such as /srv/model or /etc/app/rules"
+            "{path} belongs to the system or a user, and a release would replace all that it \
+             holds. Name a directory of its own, such as /srv/model or /etc/app/rules"
         ));
     }
     Ok(())

@@ -10,8 +10,8 @@ pub fn check_new_name<'a>(
 ) -> Result<(), String> {
     match others.find(|other| other.as_str().eq_ignore_ascii_case(name.as_str())) {
         Some(twin) => Err(format!(
-            "the mesh has the group {twin}, and nginx could not tell {name} from it. Choose another \
-             name"
+            "the mesh has the group {twin}, and nginx could not tell {name} from it. Choose \
+             another name"
         )),
         None => Ok(()),
     }
@@ -41,9 +41,9 @@ impl GroupDefinition {
             has_two_ports || !new.balancers.is_empty() || self.layout.port != new.layout.port;
         if is_needed && self.external_balancer.is_some() && new.external_balancer.is_none() {
             return Err(format!(
-                "each server's own nginx leads the users of {name} to the slot in use. First remove \
-                 the second port, and let your own balancer send to the service's port. Then remove \
-                 behind alone"
+                "each server's own nginx leads the users of {name} to the slot in use. First \
+                 remove the second port, and let your own balancer send to the service's port. \
+                 Then remove behind alone"
             ));
         }
         Ok(())

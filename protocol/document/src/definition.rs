@@ -222,7 +222,8 @@ impl GroupDefinition {
         match paths().count() <= PERSIST_MAX && paths().all(is_valid) {
             true => Ok(()),
             false => Err(format!(
-                "--disposable takes up to {PERSIST_MAX} full paths in the container, such as /app/cache.db, of up to {PATH_COMPONENT_BYTES_MAX} bytes each"
+                "--disposable takes up to {PERSIST_MAX} full paths in the container, such as \
+                 /app/cache.db, of up to {PATH_COMPONENT_BYTES_MAX} bytes each"
             )),
         }
     }
@@ -244,7 +245,8 @@ impl GroupDefinition {
         match self.intended.iter().all(is_valid) {
             true => self.intended.iter().try_for_each(|fact| crate::ports::check_fact(fact)),
             false => Err(format!(
-                "--intended takes KIND:SUBJECT of up to {PATH_COMPONENT_BYTES_MAX} bytes, as a refusal prints it. The kinds are {}",
+                "--intended takes KIND:SUBJECT of up to {PATH_COMPONENT_BYTES_MAX} bytes, as a \
+                 refusal prints it. The kinds are {}",
                 kinds.join(", ")
             )),
         }
@@ -308,7 +310,8 @@ impl ServiceLayout {
         };
         self.persist.iter().find(|path| !is_valid(path)).map_or(Ok(()), |path| {
             Err(format!(
-                "{:?} is not a path inside the service's directory, such as uploads, without a space or one of : % $ \" ' \\. A full path needs --kind docker or podman",
+                "{:?} is not a path inside the service's directory, such as uploads, without a \
+                 space or one of : % $ \" ' \\. A full path needs --kind docker or podman",
                 baton_base::text::shorten(path, 60)
             ))
         })

@@ -3,7 +3,8 @@
 //!
 //! - [`policy`] and [`site`]: its tables; [`activation`]: its directory and command
 //! - [`values`]: parsing of their values; `text`: TOML and diffs
-//! - [`definition`]: the form in which the log stores it; [`balancer_rules`]: what its balancers demand
+//! - [`definition`]: the form in which the log stores it; [`balancer_rules`]: what its balancers
+//!   demand
 
 pub mod activation;
 pub mod balancer_rules;
@@ -23,11 +24,8 @@ use crate::activation::Activation;
 use crate::definition::{GroupDomains, GroupKind};
 use crate::policy::PolicyTable;
 use crate::site::SiteSettings;
-use crate::values::list;
-use crate::values::one;
-use crate::values::optional;
-use baton_base::id::NodeId;
-use baton_base::id::{GroupName, NodeName};
+use crate::values::{list, one, optional};
+use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
 use baton_traffic::site::domain::Domain;
 use definition::{BuildLocation, GroupDefinition};
@@ -207,7 +205,8 @@ impl GroupDocument {
                 "persist has no patterns, so {path} would keep nothing. Name the directory instead"
             )),
             _ if path.starts_with('~') => Err(format!(
-                "persist has paths inside the release, so {path} would keep nothing of a home. The service's HOME outlasts each release"
+                "persist has paths inside the release, so {path} would keep nothing of a home. \
+                 The service's HOME outlasts each release"
             )),
             _ => Ok(()),
         })

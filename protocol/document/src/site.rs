@@ -1,5 +1,5 @@
-//! The `[site]` table of a group's document: settings for nginx. Apart from `affinity`, they reach a
-//! server only through a command that root runs, never through its daemon.
+//! The `[site]` table of a group's document: settings for nginx. Apart from `affinity`, they reach
+//! a server only through a command that root runs, never through its daemon.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::values::list;
-use crate::values::optional;
-use crate::values::{ByteSize, ConfigDuration, one};
+use crate::values::{ByteSize, ConfigDuration, list, one, optional};
 use baton_base::codec::Field;
 use baton_traffic::balancer::external::IpNetwork;
 

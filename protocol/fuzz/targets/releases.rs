@@ -1,5 +1,5 @@
-//! Fuzzes the decoders for the headers, manifests and chunks that a member sends, for the patches and
-//! signatures of an upload, and for unauthenticated agent-check requests.
+//! Fuzzes the decoders for the headers, manifests and chunks that a member sends, for the patches
+//! and signatures of an upload, and for unauthenticated agent-check requests.
 
 #![no_main]
 

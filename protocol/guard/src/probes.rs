@@ -1,5 +1,5 @@
-//! Evidence from the probes of a group: whether a failure is shared, and whether the failing servers
-//! keep their users.
+//! Evidence from the probes of a group: whether a failure is shared, and whether the failing
+//! servers keep their users.
 //!
 //! They keep them in a shared failure, in which most servers fail at once (rule Shared failure of
 //! `docs/safety.md`). They also do if no other server has traffic (rule Last server).
@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Time after a shared failure in which services may still fail because of it.

@@ -1,8 +1,7 @@
 //! The answer on a deployment. The candidate is the deployment on trial, and the baseline is the
 //! one that it replaces.
 
-use baton_base::id::ReleaseId;
-use baton_base::id::{GateName, NodeId, NodeName};
+use baton_base::id::{GateName, NodeId, NodeName, ReleaseId};
 
 use crate::request_counts::RequestCount;
 use crate::requests::symptom::Symptom;

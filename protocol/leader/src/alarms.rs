@@ -13,11 +13,8 @@ use baton_guard::requests::history::second;
 use baton_guard::verdict::{Blame, Evidence, Verdict};
 use baton_rollout::health::leader::observations::first_second_after;
 use baton_rollout::health::leader::status::GroupStatus;
-use baton_rollout::health::state::CRASHES_MAX;
-use baton_rollout::health::state::CrashLoop;
-use baton_rollout::health::state::HealthRecord;
-use baton_rollout::rollout::state::Rollout;
-use baton_rollout::rollout::state::RolloutPhase;
+use baton_rollout::health::state::{CRASHES_MAX, CrashLoop, HealthRecord};
+use baton_rollout::rollout::state::{Rollout, RolloutPhase};
 
 /// A cause is corrected only this often, so that one which wavers cannot fill the log.
 const CAUSE_INTERVAL_SECONDS: u64 = 5;

@@ -1,11 +1,11 @@
 //! The leader's map of the links between members (rule Links of `docs/safety.md`).
 //!
 //! Each member names the members that it does not hear. A link exists only if neither end names the
-//! other, so no member can claim one alone. The leader gets these lists with the health reports. For
-//! a member that it does not hear itself, it asks members that do to relay a signed list.
+//! other, so no member can claim one alone. The leader gets these lists with the health reports.
+//! For a member that it does not hear itself, it asks members that do to relay a signed list.
 //!
-//! A mesh of more than `FULL_MESH_MAX` members has no map, because most of its nodes are not meant to
-//! be connected.
+//! A mesh of more than `FULL_MESH_MAX` members has no map, because most of its nodes are not meant
+//! to be connected.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -124,8 +124,8 @@ impl LinkMap {
         self.gaps.iter().filter(move |(_, since)| is_lasting(**since)).map(|(pair, _)| *pair)
     }
 
-    /// Returns how many voters may fail, whichever they are, so that one of the others still has links
-    /// to a majority.
+    /// Returns how many voters may fail, whichever they are, so that one of the others still has
+    /// links to a majority.
     pub fn voters_to_spare(&self, now: Instant, voters: &[NodeId]) -> usize {
         let missing_links = self.missing_links(now).collect_set();
         let can_elect = |failed: u32| {
@@ -140,7 +140,8 @@ impl LinkMap {
         fatal_sets.map(u32::count_ones).min().unwrap_or_default().saturating_sub(1) as usize
     }
 
-    /// Returns the members to ask for the list of `node`: those that claim to hear it, voters first.
+    /// Returns the members to ask for the list of `node`: those that claim to hear it, voters
+    /// first.
     pub(crate) fn relays_for(&self, cluster: &ClusterState, node: NodeId) -> Vec<NodeId> {
         let is_relay = |(relay, list): &(&NodeId, &UnreachedMembers)| {
             **relay != node && !list.contains(&node) && !self.relayed_lists.contains_key(relay)
@@ -179,7 +180,8 @@ impl LinkMap {
     }
 
     /// Returns the members outside the group that lie on the paths to servers without the release.
-    /// Each path has as few of them as possible. Its start is included, so that it keeps the release.
+    /// Each path has as few of them as possible. Its start is included, so that it keeps the
+    /// release.
     fn bridges(&self, roles: &BTreeMap<NodeId, PathRole>) -> BTreeSet<NodeId> {
         let holders = roles.iter().filter(|(_, role)| role.has_release).map(|(node, _)| *node);
         let mut queue = VecDeque::from_iter(holders);

@@ -9,8 +9,8 @@ use baton_rollout::release::state::RegisteredRelease;
 use baton_rollout::rollout::state::RolloutDirection;
 use baton_rollout::state::ClusterState;
 
-/// Whether servers may have deleted a release that awaits its rollout. The seed of any other release
-/// has it, even if its report is still on the way.
+/// Whether servers may have deleted a release that awaits its rollout. The seed of any other
+/// release has it, even if its report is still on the way.
 fn may_be_pruned(cluster: &ClusterState, release: &RegisteredRelease) -> bool {
     let (id, header) = (release.signed.id(), &release.header);
     let is_later = |other: &RegisteredRelease| {
@@ -73,12 +73,13 @@ impl Coordinator {
             && !group.is_some_and(|group| group.completed.contains(&new_rollout.release))
         {
             return format!(
-                "no server has {version} any more; {alternatives}. To bring its files back, deploy them as a new version"
+                "no server has {version} any more; {alternatives}. To bring its files back, \
+                 deploy them as a new version"
             );
         }
         format!(
-            "no server has {version} any more; {alternatives}. To bring {version} back, seed its directory \
-             again: {}",
+            "no server has {version} any more; {alternatives}. To bring {version} back, seed its \
+             directory again: {}",
             Fix::seed("DIRECTORY", version)
         )
     }

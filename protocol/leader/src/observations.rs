@@ -1,14 +1,11 @@
 //! Turns the health reports into the observations that the guard judges.
 
 use crate::{Coordinator, Output};
-use baton_base::id::GroupName;
-use baton_base::id::NodeId;
+use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_guard::alarm::AlarmKind;
-use baton_guard::probes::FailureExtent;
-use baton_guard::probes::Outage;
-use baton_guard::probes::Probe;
+use baton_guard::probes::{FailureExtent, Outage, Probe};
 use baton_guard::requests::history::{RequestObservation, second};
 use baton_rollout::group::state::Group;
 use baton_rollout::health::leader::observations::Observations;

@@ -5,14 +5,13 @@ use core::time::Duration;
 
 use crate::connectivity::{LASTING_GAP_MIN, LinkMap};
 use baton_base::id::{NodeId, VoterId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_rollout::state::ClusterState;
 
-/// Shortest tenure of a leader that got the leadership by a transfer. It bounds the flapping that an
-/// unstable link or a lying member can cause.
+/// Shortest tenure of a leader that got the leadership by a transfer. It bounds the flapping that
+/// an unstable link or a lying member can cause.
 const TENURE_AFTER_TRANSFER: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +76,8 @@ fn find(
     improvements.max_by_key(|(rank, _)| *rank).map(|(_, improvement)| improvement)
 }
 
-/// Returns the voter with the least reach whose place `member` can take. Witnesses keep their votes,
-/// and the voters stay as evenly spread over the zones as they are.
+/// Returns the voter with the least reach whose place `member` can take. Witnesses keep their
+/// votes, and the voters stay as evenly spread over the zones as they are.
 fn voter_to_displace(
     cluster: &ClusterState,
     links: &LinkMap,
@@ -103,8 +102,8 @@ mod tests {
     use baton_mesh::consensus::{CommittedEntry, VoterSet};
     use baton_rollout::tests::{TestCluster, node};
 
-    /// Returns what node 1 does first as the leader of five nodes, of which 1 to 3 vote, and after how
-    /// many seconds.
+    /// Returns what node 1 does first as the leader of five nodes, of which 1 to 3 vote, and after
+    /// how many seconds.
     fn first_step(gaps: &[[u8; 2]], leads_by_transfer: bool) -> Option<(u64, ReachImprovement)> {
         let mut cluster = TestCluster::new(5, "1").cluster;
         let voters = (1..=3).map(|number| (VoterId(number.into()), node(number))).collect();

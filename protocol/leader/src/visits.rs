@@ -9,8 +9,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_base::id::{NodeId, Round};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_guard::verdict::Evidence;
 use baton_rollout::health::leader::status::GroupStatus;
@@ -24,8 +23,8 @@ const REFERENCE_SERVERS_MAX: usize = 3;
 /// balancer's last check may predate the instance's start.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Like `UNREACHABLE_TIMEOUT`, for an instance without IPv6. The balancer's node may be about to move
-/// to an IPv4 address of the server.
+/// Like `UNREACHABLE_TIMEOUT`, for an instance without IPv6. The balancer's node may be about to
+/// move to an IPv4 address of the server.
 const IPV4_ONLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// State of the cross-checks of one group's new instances.
@@ -39,8 +38,8 @@ pub(crate) struct VisitChecks {
     notified_round: Round,
 }
 
-/// Returns the servers that repeat a failed visit: ready servers on the old release, or else updated
-/// ones.
+/// Returns the servers that repeat a failed visit: ready servers on the old release, or else
+/// updated ones.
 fn reference_servers(status: GroupStatus<'_>) -> Vec<(NodeId, &ServiceReport)> {
     let GroupStatus { cluster, group, .. } = status;
     let release = group.active_rollout().map(|it| it.release);

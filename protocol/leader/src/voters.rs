@@ -120,8 +120,8 @@ impl VoterManager {
         let name = |node| cluster.members().get(node).map(|member| member.name.to_string());
         let away: Vec<_> = inactive_voters.into_iter().filter_map(|(_, node)| name(node)).collect();
         Err(format!(
-            "the server is a voter, and the others have no majority without it while {away} is away; bring {away} back \
-             first",
+            "the server is a voter, and the others have no majority without it while {away} is \
+             away; bring {away} back first",
             away = away.join(" and ")
         ))
     }
@@ -167,14 +167,15 @@ impl VoterManager {
         if let Some((voter, _)) = voters.voters.iter().find(has_lost_its_state) {
             return Some(VoterStep::Replace { promote: Vec::new(), remove: vec![*voter] });
         }
-        // A voter that seems lost may only lack a link to this leader, so a better leader comes first.
+        // A voter that seems lost may only lack a link to this leader, so a better leader comes
+        // first.
         if let Some(step) = self.improve_reach(now, cluster, reports, links) {
             return Some(step);
         }
         let lost_voters: Vec<_> =
             voters.voters.keys().copied().filter(|voter| self.is_gone(now, *voter)).collect();
-        // A voter that is gone is replaced, even if the remaining members need fewer. An even number
-        // of voters means that one is missing.
+        // A voter that is gone is replaced, even if the remaining members need fewer. An even
+        // number of voters means that one is missing.
         let desired_count = desired_voter_count(self.candidates(now, cluster, reports).count())
             .max(voters.voters.len() | 1);
         let remaining_count = voters.voters.len() - lost_voters.len();
@@ -285,8 +286,8 @@ impl VoterManager {
         new_nominees.next().map(|(voter, node)| VoterStep::AddLearner(voter, node))
     }
 
-    /// Chooses one more member to become a voter. It comes from a zone with the fewest voters. There,
-    /// a witness is preferred, and then the member that reaches the most others.
+    /// Chooses one more member to become a voter. It comes from a zone with the fewest voters.
+    /// There, a witness is preferred, and then the member that reaches the most others.
     fn nominate(
         &self,
         now: Instant,

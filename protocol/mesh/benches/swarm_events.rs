@@ -31,7 +31,8 @@ fn main() {
         let (few, many) = (run(FEW_CHUNKS), run(MANY_CHUNKS));
         let ratio = many.as_secs_f64() / few.as_secs_f64();
         println!(
-            "{name}: {few:?} an event with {FEW_CHUNKS} chunks, {many:?} with {MANY_CHUNKS}: {ratio:.1} x"
+            "{name}: {few:?} an event with {FEW_CHUNKS} chunks, {many:?} with {MANY_CHUNKS}: \
+             {ratio:.1} x"
         );
     }
 }

@@ -40,7 +40,8 @@ struct RawChunkParams {
 /// Chunk sizes that the algorithm cannot use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "chunk sizes {min}, {avg}, {max} bytes are not usable: they must be even, grow, and end at {CHUNK_BYTES_MAX}"
+    "chunk sizes {min}, {avg}, {max} bytes are not usable: they must be even, grow, and end at \
+     {CHUNK_BYTES_MAX}"
 )]
 pub struct ChunkParamsError {
     min: u32,

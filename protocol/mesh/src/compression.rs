@@ -1,5 +1,5 @@
-//! Compresses chunks for the wire, with zstd. Hashes always refer to the plain bytes, so compression
-//! changes no id, and nothing that is stored.
+//! Compresses chunks for the wire, with zstd. Hashes always refer to the plain bytes, so
+//! compression changes no id, and nothing that is stored.
 
 use std::borrow::Cow;
 
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub enum Effort {
     /// zstd's default, for a link that waits for the compressor.
     Quick,
-    /// Saves 7 % more of real artifacts, and takes four times as long. That time is free while earlier bytes
-    /// still wait for the link.
+    /// Saves 7 % more of real artifacts, and takes four times as long. That time is free while
+    /// earlier bytes still wait for the link.
     Thorough,
 }
 

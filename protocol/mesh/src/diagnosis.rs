@@ -282,7 +282,8 @@ mod tests {
         let diagnosis = diagnose(&ConnectionEvidence::new(PRIVATE, Failure::NoAnswer));
         assert_eq!(
             diagnosis.to_string(),
-            "the server is off, or a firewall blocks tcp/7400, or the address is private, and the two are in different networks (NAT)"
+            "the server is off, or a firewall blocks tcp/7400, or the address is private, and \
+             the two are in different networks (NAT)"
         );
         let refused = ConnectionEvidence::new(PUBLIC, Failure::Refused);
         assert_eq!(causes(refused), [DaemonStopped, Firewall]);

@@ -1,7 +1,8 @@
 //! The order of the deployments that wait for their turn. The leader keeps it in memory.
 //!
-//! Each waiting command renews its ticket, and says how long it has waited. So a new leader gets the
-//! same order back, and the ticket of a command that was killed lapses. The queue is no safety rule:
+//! Each waiting command renews its ticket, and says how long it has waited. So a new leader gets
+//! the same order back, and the ticket of a command that was killed lapses. The queue is no safety
+//! rule:
 //! the log refuses an older release in any case.
 
 use core::time::Duration;

@@ -132,7 +132,8 @@ impl ChangePreview {
         let (_, model) = self.unlike.first_key_value()?;
         let servers = Vec::from_iter(self.unlike.keys().map(NodeName::as_str)).join(",");
         let problem = explain(format!(
-            "{group} was adopted, and {servers} would lack its user and its variables, which only the servers have"
+            "{group} was adopted, and {servers} would lack its user and its variables, which \
+             only the servers have"
         ));
         let fix = Fix::add_server_to(&servers, group).option("--like", model);
         Some(problem.suggest(". To copy them: ", fix).append(format!(
@@ -195,16 +196,18 @@ pub fn preview(
         && group.stable.is_some()
     {
         preview.warnings.push(format!(
-                "{name} runs no container today. The kind {} prepares its servers for images, and cannot be changed again",
-                kind.name()
-            ));
+            "{name} runs no container today. The kind {} prepares its servers for images, \
+                 and cannot be changed again",
+            kind.name()
+        ));
     }
     let has_changed_paths =
         !old_document.persist.is_empty() && old_document.persist != new_document.persist;
     if has_changed_paths && responses.values().any(|it| is_custom(&it)) {
         preview.warnings.push(format!(
-                "{name} was adopted, so persist has effect only as far as [groups.{name}] in each server's node.toml has the same paths"
-            ));
+            "{name} was adopted, so persist has effect only as far as [groups.{name}] in \
+                 each server's node.toml has the same paths"
+        ));
     }
     let has_changed_port = old_document.port.is_some() && old_document.port != new_document.port;
     if has_changed_port && responses.values().any(|it| it.is_adopted) {
@@ -359,12 +362,14 @@ fn check_feasible(
             _ => format!(", or go on without it: baton server quarantine {server} -g {name}"),
         };
         return Err(format!(
-            "{server} does not answer, so the servers of {name} cannot take turns. Bring it back{alternative}"
+            "{server} does not answer, so the servers of {name} cannot take turns. Bring it \
+             back{alternative}"
         ));
     }
     if needs_drain && group.active_rollout().is_none() && group.runs_several_releases() {
         return Err(format!(
-            "{name} runs more than one release, so its servers cannot take turns. First deploy one of them everywhere"
+            "{name} runs more than one release, so its servers cannot take turns. First deploy \
+             one of them everywhere"
         ));
     }
     if servers.is_empty() || !preview.silent.is_empty() {
@@ -379,7 +384,8 @@ fn check_feasible(
             .any(|preflight| !preflight.is_prepared && !preflight.listening_ports.is_empty())
     {
         return Err(format!(
-            "the process of {name} has the port that nginx would need. Create another group on another port, deploy there, and give it the domain, which moves in one step"
+            "the process of {name} has the port that nginx would need. Create another group on \
+             another port, deploy there, and give it the domain, which moves in one step"
         ));
     }
     let needs_two_ports = new_document.policy.strategy == RolloutStrategy::BlueGreen
@@ -397,13 +403,15 @@ fn check_feasible(
             "Add --second-port PORT, or choose --strategy rolling"
         };
         return Err(format!(
-            "blue-green needs two ports on each server, and no server of {name} would have them. {reason}"
+            "blue-green needs two ports on each server, and no server of {name} would have them. \
+             {reason}"
         ));
     }
     if changes_port && servers.iter().all(|preflight| preflight.ports.service != new_document.port)
     {
         return Err(format!(
-            "each server of {name} has its port in node.toml, which overrides that of the group. Remove it there first: {}",
+            "each server of {name} has its port in node.toml, which overrides that of the group. \
+             Remove it there first: {}",
             Fix::config_unset(format!("groups.{name}.vars.port"))
         ));
     }
@@ -411,7 +419,8 @@ fn check_feasible(
         && servers.iter().any(|preflight| preflight.is_converted && preflight.has_fixed_port)
     {
         return Err(format!(
-            "the health check of the release in service names the old port. First deploy one with ${{port}} under [ready]: {}",
+            "the health check of the release in service names the old port. First deploy one \
+             with ${{port}} under [ready]: {}",
             Fix::deploy_project(name)
         ));
     }
@@ -436,7 +445,8 @@ fn check_feasible(
                 && new_document.servers.is_subset(&old_document.servers) =>
         {
             Err(format!(
-                "{name} has one server, so a new port means downtime. Add --second-port PORT, or --allow-downtime"
+                "{name} has one server, so a new port means downtime. Add --second-port PORT, or \
+                 --allow-downtime"
             ))
         }
         _ => Ok(()),

@@ -250,7 +250,8 @@ impl ProblemKind {
         Self::UninspectedContainer,
     ];
 
-    /// Returns whether a blocking problem of this kind also holds for a restart on the same release.
+    /// Returns whether a blocking problem of this kind also holds for a restart on the same
+    /// release.
     /// The others exist with or without the restart, which may be what repairs a service.
     pub fn concerns_restart(self) -> bool {
         matches!(
@@ -333,8 +334,8 @@ impl Problem {
         format!("{}:{}", self.kind, shorten(&topic, FACT_TOPIC_BYTES_MAX))
     }
 
-    /// Returns `None` if the group's admins have declared this problem as `intended`. Otherwise adds
-    /// the command that does so, under the `condition` that makes it right.
+    /// Returns `None` if the group's admins have declared this problem as `intended`. Otherwise
+    /// adds the command that does so, under the `condition` that makes it right.
     pub fn unless_intended(
         self,
         (group, intended): (impl Display, &BTreeSet<String>),
@@ -495,7 +496,8 @@ mod tests {
         );
         assert_eq!(
             Problem::refusal(&problems, &ShellContext::default()).unwrap().text,
-            "on n1, n2: it is empty. If that is right: baton group set ml --intended 'empty-file:b c.bin'"
+            "on n1, n2: it is empty. If that is right: baton group set ml --intended \
+             'empty-file:b c.bin'"
         );
     }
 

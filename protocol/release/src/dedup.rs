@@ -31,8 +31,8 @@ pub fn shared_chunks(
     shared.into_iter().collect()
 }
 
-/// Returns, for each of the `entries`, the index of the entry with the same path in `others`. Both are in
-/// the order of their paths.
+/// Returns, for each of the `entries`, the index of the entry with the same path in `others`. Both
+/// are in the order of their paths.
 pub fn counterparts(entries: &[ManifestEntry], others: &[ManifestEntry]) -> Vec<Option<usize>> {
     let mut others = others.iter().enumerate().peekable();
     let counterpart = |entry: &ManifestEntry| {

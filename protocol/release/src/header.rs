@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::build::BuildRecord;
 use crate::format_v1::HeaderV1;
 use crate::origin::Origin;
-use baton_base::codec::or_format_v1;
-use baton_base::codec::{self, DecodeError, Field};
+use baton_base::codec::{self, DecodeError, Field, or_format_v1};
 use baton_base::id::{Sequence, ServiceName, Version};
 use baton_base::limits::{
     JOBS_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECE_BYTES_MAX, MANIFEST_PIECES_MAX,
@@ -18,9 +17,8 @@ use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::Signer;
 use baton_spec::intended::{INTENDED_MAX, IntendedResponses};
 use baton_spec::job::JobSummary;
-use baton_spec::runtime;
-use baton_spec::site;
 use baton_spec::task::TaskSummary;
+use baton_spec::{runtime, site};
 
 /// Description of a release, available before any of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +121,8 @@ pub enum HeaderError {
     Jobs,
     /// The build record has too many variables, or a name is too long.
     #[error(
-        "a build has at most {VARIABLES_MAX} variables, with names of up to {VARIABLE_NAME_BYTES_MAX} bytes"
+        "a build has at most {VARIABLES_MAX} variables, with names of up to \
+         {VARIABLE_NAME_BYTES_MAX} bytes"
     )]
     Build,
     /// There are too many intended responses, or one is too long.

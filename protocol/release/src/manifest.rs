@@ -14,9 +14,7 @@ use crate::dedup::{self, ChunkLocation};
 use crate::format_v1::ManifestV1;
 use crate::header::Header;
 use crate::links;
-use baton_base::codec::Field;
-use baton_base::codec::or_format_v1;
-use baton_base::codec::{self, DecodeError};
+use baton_base::codec::{self, DecodeError, Field, or_format_v1};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ChunkHash;
 use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECES_MAX};
@@ -80,7 +78,8 @@ pub enum ManifestError {
     HashMismatch,
     /// The header and the manifest disagree about the files.
     #[error(
-        "the header announces {header_files} files with {header_bytes} bytes, but the manifest has {files} with {bytes}"
+        "the header announces {header_files} files with {header_bytes} bytes, but the manifest \
+         has {files} with {bytes}"
     )]
     SizeMismatch { header_files: u64, header_bytes: u64, files: u64, bytes: u64 },
     /// A path could leave the tree.
@@ -125,12 +124,14 @@ pub enum ManifestError {
     SizeOverflow,
     /// The target of a link is not a usable path.
     #[error(
-        "\"{path}\" is a link to {target:?}, which is empty, absolute or too long. A link must be relative and stay inside the release; for users' files elsewhere, see `persist`"
+        "\"{path}\" is a link to {target:?}, which is empty, absolute or too long. A link must \
+         be relative and stay inside the release; for users' files elsewhere, see `persist`"
     )]
     LinkTarget { path: SafePath, target: String },
     /// A link leads out of the release, directly or through other links.
     #[error(
-        "\"{path}\" is a link to \"{target}\", which leads out of the release. To copy a directory with the targets of its links: cp -rL"
+        "\"{path}\" is a link to \"{target}\", which leads out of the release. To copy a \
+         directory with the targets of its links: cp -rL"
     )]
     LinkOutside { path: SafePath, target: String },
     /// A link leads back to itself, or through more links than the kernel follows.

@@ -12,8 +12,7 @@ use crate::member::state::{KnownToken, Member};
 use crate::permit::state::Permit;
 use crate::release::state::RegisteredRelease;
 use crate::settings::state::ReplicatedSettings;
-use baton_base::codec;
-use baton_base::codec::Field;
+use baton_base::codec::{self, Field};
 use baton_base::id::{
     GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId, Term,
 };
@@ -74,8 +73,9 @@ impl ClusterState {
         &self.members
     }
 
-    /// Returns the former members. One that held a permit counts as out of service (see `permit::cap`)
-    /// until an admin confirms that it is fenced: powered off, or removed from the balancer.
+    /// Returns the former members. One that held a permit counts as out of service (see
+    /// `permit::cap`) until an admin confirms that it is fenced: powered off, or removed from the
+    /// balancer.
     pub fn removed(&self) -> &BTreeMap<NodeId, Member> {
         &self.removed_members
     }

@@ -50,19 +50,21 @@ pub struct ContainerSpec {
 pub enum ContainerError {
     /// An option could give rights on the server.
     #[error(
-        "container.arguments: a release cannot use \"{0}\", only {harmless}. Other options belong in \
-         [groups.NAME.container] of each server's node.toml",
+        "container.arguments: a release cannot use \"{0}\", only {harmless}. Other options \
+         belong in [groups.NAME.container] of each server's node.toml",
         harmless = ALLOWED_OPTIONS.join(" ")
     )]
     Argument(String),
     /// A variable does not fit into the engine's environment file.
     #[error(
-        "env: {0:?} cannot be passed to a container: a name has only letters, digits and _ . -, and a value has one line"
+        "env: {0:?} cannot be passed to a container: a name has only letters, digits and _ . -, \
+         and a value has one line"
     )]
     Variable(String),
     /// The release has `assets`.
     #[error(
-        "assets: baton cannot add files to an image. Serve the static files from a volume, or from another server"
+        "assets: baton cannot add files to an image. Serve the static files from a volume, or \
+         from another server"
     )]
     Assets,
 }

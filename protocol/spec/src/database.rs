@@ -42,7 +42,8 @@ impl DatabaseAddress {
         let value = value.split('?').next().unwrap_or(value);
         let (scheme, rest) = value.split_once(':').unwrap_or((value, ""));
         let path = if scheme.starts_with("sqlite") {
-            // SQLAlchemy and Django write a relative path after three slashes, and a full one after four.
+            // SQLAlchemy and Django write a relative path after three slashes, and a full one after
+            // four.
             rest.strip_prefix("///").or(rest.strip_prefix("//")).unwrap_or(rest)
         } else if scheme == "file" {
             rest.strip_prefix("//").unwrap_or(rest)

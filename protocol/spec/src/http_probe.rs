@@ -35,7 +35,8 @@ pub enum HttpProbeError {
     NotHttp,
     /// A header cannot be sent.
     #[error(
-        "ready.headers: {0:?} is no header: its name has letters, digits and -, and its value is one line of ASCII"
+        "ready.headers: {0:?} is no header: its name has letters, digits and -, and its value is \
+         one line of ASCII"
     )]
     Header(String),
     /// Two keys set the same header.

@@ -30,7 +30,8 @@ impl FromStr for IntendedResponse {
     fn from_str(text: &str) -> Result<Self, String> {
         let error = || {
             format!(
-                "\"{text}\" is no intended answer: write one status from 400 to 599, alone or with a method and a path without a query, as in \"POST /orders 503\""
+                "\"{text}\" is no intended answer: write one status from 400 to 599, alone or \
+                 with a method and a path without a query, as in \"POST /orders 503\""
             )
         };
         let (mut method, mut path, mut status) = (None, None, None);

@@ -1,7 +1,8 @@
 //! The files that are no part of a site, although they lie in its root: keys, dumps, databases,
 //! backups, logs, configuration and the source of scripts. They are known by their names.
 //!
-//! A `*` in a pattern stands for any text, and a pattern has at most two. Patterns are in lower case, and match any case.
+//! A `*` in a pattern stands for any text, and a pattern has at most two. Patterns are in lower
+//! case, and match any case.
 
 use crate::site::matches_lowercase;
 
@@ -24,7 +25,8 @@ pub const SECRETS: &str = "\
     dockerfile dockerfile.* makefile procfile jenkinsfile vagrantfile \
     *.inc *.phar *.twig *.erb *.py *.pyc *.rb *.pl *.sh";
 
-/// Patterns that win over the others, as for the page `dockerfile.html` or the script `mode.sql.js`.
+/// Patterns that win over the others, as for the page `dockerfile.html` or the script
+/// `mode.sql.js`.
 pub const PUBLIC: &str = "\
     *.html *.htm *.css *.js *.mjs *.map *.wasm *.png *.jpg *.jpeg *.gif *.svg *.webp *.avif *.ico *.woff2 *.pdf \
     openapi*.y*ml swagger*.y*ml";
@@ -62,13 +64,15 @@ mod tests {
         for (class, paths) in [
             (
                 Some(PrivateFile::Secret),
-                "a/TLS.KEY dump.sql.gz db.sqlite3-wal error.log.1 config/database.yml backup.tar.gz a.html~",
+                "a/TLS.KEY dump.sql.gz db.sqlite3-wal error.log.1 config/database.yml \
+                 backup.tar.gz a.html~",
             ),
             (Some(PrivateFile::ServerPage), "config.php config.php.bak"),
             (Some(PrivateFile::Archive), "site.zip app-1.0.tar.gz"),
             (
                 None,
-                "Dockerfile.html mode.sql.js app.js.gz data.json ca.crt openapi.yaml .well-known/stellar.toml logs/a.txt",
+                "Dockerfile.html mode.sql.js app.js.gz data.json ca.crt openapi.yaml \
+                 .well-known/stellar.toml logs/a.txt",
             ),
         ] {
             for path in paths.split(' ') {

@@ -21,8 +21,8 @@ pub struct Schedule(String);
 /// Text that is not a schedule, with the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0}. A schedule has the five fields of cron: minute, hour, day, month and weekday. \"30 3 * * *\" is every night at 03:30, \
-     and \"*/10 * * * MON-FRI\" every ten minutes on weekdays"
+    "{0}. A schedule has the five fields of cron: minute, hour, day, month and weekday. \"30 3 * \
+     * *\" is every night at 03:30, and \"*/10 * * * MON-FRI\" every ten minutes on weekdays"
 )]
 pub struct ScheduleError(String);
 

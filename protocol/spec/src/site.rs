@@ -65,7 +65,8 @@ pub enum SiteRuleFault {
     Characters,
     /// The pattern has a form that baton does not know.
     #[error(
-        "is no pattern that baton knows. It may begin with **/, and have two * that stand for a part of one name"
+        "is no pattern that baton knows. It may begin with **/, and have two * that stand for a \
+         part of one name"
     )]
     Pattern,
     /// The fallback could be a script, which nginx would send as text.

@@ -15,7 +15,8 @@ pub enum TemplateError {
     Missing(String),
     /// A `${` is not followed by a valid name and a `}`.
     #[error(
-        "\"{0}\": a \"${{\" needs a name of a-z A-Z 0-9 _ - and a \"}}\"; write \"$${{\" for the sign itself"
+        "\"{0}\": a \"${{\" needs a name of a-z A-Z 0-9 _ - and a \"}}\"; write \"$${{\" for the \
+         sign itself"
     )]
     Malformed(String),
 }

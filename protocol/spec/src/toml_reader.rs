@@ -185,7 +185,8 @@ mod tests {
         };
         assert_eq!(
             message("[[ready]]\nintervall = 1"),
-            "unknown key \"ready.intervall\"; did you mean \"ready.interval\"? [ready] may have http, interval"
+            "unknown key \"ready.intervall\"; did you mean \"ready.interval\"? [ready] may have \
+             http, interval"
         );
         assert_eq!(message("replicas = 1"), "unknown key \"replicas\". The file may have ready");
     }

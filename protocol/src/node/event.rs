@@ -410,8 +410,8 @@ pub enum OperationError {
     Frozen(Explanation),
     /// No majority of the voters can be reached. Exit code 6.
     #[error(
-        "no quorum: {0}; nothing was changed that this server knows of. Chunks still spread; permits \
-         wait until a majority of the voters is back"
+        "no quorum: {0}; nothing was changed that this server knows of. Chunks still spread; \
+         permits wait until a majority of the voters is back"
     )]
     NoQuorum(String),
     /// The node handles too many requests already. Exit code 1.

@@ -200,7 +200,8 @@ impl Node {
     pub(super) fn upgrade_required_message(&self) -> String {
         let level = self.cluster().level();
         format!(
-            "its baton is too old for the mesh's level {level}: install the package that the other servers have"
+            "its baton is too old for the mesh's level {level}: install the package that the \
+             other servers have"
         )
     }
 }

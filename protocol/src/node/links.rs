@@ -1,5 +1,5 @@
-//! Messages that cross a missing link by way of a third member. The coordinator decides when they are
-//! needed.
+//! Messages that cross a missing link by way of a third member. The coordinator decides when they
+//! are needed.
 
 use std::collections::BTreeSet;
 

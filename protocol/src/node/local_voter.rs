@@ -55,7 +55,8 @@ impl Node {
             && self.failed_voter != Some(id)
     }
 
-    /// Returns the voter that the log has for this node, if the node does not run it and never will.
+    /// Returns the voter that the log has for this node, if the node does not run it and never
+    /// will.
     pub(super) fn lost_voter(&self) -> Option<VoterId> {
         let mut voters = self.cluster().voters().voters.iter();
         let (id, _) = voters.find(|(_, node)| **node == self.config.node)?;

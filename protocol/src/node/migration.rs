@@ -3,8 +3,8 @@
 //! 1. On each stopped server, [`Migration`] applies the tail of the old log, and gives up its vote.
 //! 2. The daemons fetch each other's states, and keep the newest.
 //! 3. Once the founder has seen the states of a majority of the old voters, the old log can commit
-//!    nothing more, and the newest state has all that it has committed. The founder then begins a new
-//!    log by a takeover, and all other servers copy its state.
+//!    nothing more, and the newest state has all that it has committed. The founder then begins a
+//!    new log by a takeover, and all other servers copy its state.
 
 use std::collections::BTreeMap;
 

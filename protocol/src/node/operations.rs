@@ -316,8 +316,8 @@ impl Node {
         })
     }
 
-    /// Refuses a return to a release that baton has seen fail since a task. A rollback that is under
-    /// way can be followed.
+    /// Refuses a return to a release that baton has seen fail since a task. A rollback that is
+    /// under way can be followed.
     pub(super) fn check_rollback(
         &self,
         name: &GroupName,
@@ -436,10 +436,12 @@ impl Node {
         // A daemon that hangs keeps its connections for a while.
         match reached < needed {
             true => format!(
-                "this server reaches {reached} of {total} voters and needs {needed}; see baton status"
+                "this server reaches {reached} of {total} voters and needs {needed}; see baton \
+                 status"
             ),
             false => format!(
-                "this server is connected to {reached} of {total} voters, but fewer than {needed} have agreed in time; see baton status"
+                "this server is connected to {reached} of {total} voters, but fewer than \
+                 {needed} have agreed in time; see baton status"
             ),
         }
     }

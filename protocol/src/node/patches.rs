@@ -5,12 +5,13 @@ use std::cmp::Reverse;
 use crate::node::Node;
 use baton_base::id::ReleaseId;
 
-/// Each base that a neighbor needs costs an index. A server that has missed more deployments gets chunks.
+/// Each base that a neighbor needs costs an index. A server that has missed more deployments gets
+/// chunks.
 const BASES_MAX: usize = 3;
 
 impl Node {
-    /// Returns other releases of the same service that are on this node's disk: first those that a group runs,
-    /// and then the newest.
+    /// Returns other releases of the same service that are on this node's disk: first those that a
+    /// group runs, and then the newest.
     pub(super) fn patch_bases(&self, release: ReleaseId) -> Vec<ReleaseId> {
         let releases = self.agent.release_manager();
         let service = releases.service_name(release);

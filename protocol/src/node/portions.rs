@@ -109,8 +109,9 @@ impl Node {
     pub(super) fn handle_portion_event(&mut self, now: Instant, event: PortionEvent) {
         match event {
             PortionEvent::Cut(signed, portion) => {
-                // A portion cannot travel as a patch, which saves far more on a slow link. But patches
-                // save no more than the base has, so data far beyond its size does not wait for them.
+                // A portion cannot travel as a patch, which saves far more on a slow link. But
+                // patches save no more than the base has, so data far beyond its size does not wait
+                // for them.
                 let base = portion.base.and_then(|base| self.cluster().releases().get(&base));
                 let base = base.filter(|_| self.swarm.prefers_patches());
                 let held_bytes_max = base.map_or(0, |it| it.header.size_bytes.saturating_mul(2));

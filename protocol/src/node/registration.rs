@@ -136,8 +136,8 @@ impl Node {
         for name in groups.filter(is_unconfigured).map(|(name, _)| name.clone()).collect::<Vec<_>>()
         {
             let reason = format!(
-                "without [groups.{name}] in its node.toml, so nothing supervises its service. Put that back, or stop the service \
-                 on all servers: baton group remove {name}"
+                "without [groups.{name}] in its node.toml, so nothing supervises its service. \
+                 Put that back, or stop the service on all servers: baton group remove {name}"
             );
             let event = ServiceEvent::SwitchedOff { reason };
             self.agent.handle(now, Input::Service(Slot::First.with_name(&name), event));

@@ -1,6 +1,6 @@
 //! Cuts off a removed server at once. Each node applies the signed removal command on receipt, with
-//! or without a quorum, and the leader records it in the log later. A voter then reports the removal to
-//! the server, which fails its health checks from then on.
+//! or without a quorum, and the leader records it in the log later. A voter then reports the
+//! removal to the server, which fails its health checks from then on.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,8 +58,8 @@ impl Node {
         self.removals.contains(node)
     }
 
-    /// Returns whether the log has removed this node. No deployment reaches its services any more, so
-    /// they must get no users.
+    /// Returns whether the log has removed this node. No deployment reaches its services any more,
+    /// so they must get no users.
     pub fn is_removed(&self) -> bool {
         self.removals.is_removed || self.cluster().removed().contains_key(&self.config.node)
     }
@@ -74,7 +74,8 @@ impl Node {
         }
     }
 
-    /// Handles the report that the log has removed this node. Only voters are believed about the log.
+    /// Handles the report that the log has removed this node. Only voters are believed about the
+    /// log.
     pub(super) fn handle_removed(&mut self, from: NodeId) {
         let is_voter = self.cluster().is_voter(from)
             || self.config.token_voters.vouch_for(from, self.cluster().applied());
@@ -101,8 +102,9 @@ impl Node {
         }
         if (has_leader && !self.has_majority_without(Some(node))) || !self.can_spare(node) {
             return Err(OperationError::refused(format!(
-                "without {0}, the mesh has no majority of its voters, and no rollout and no restart can go on. Add a server or a \
-                 witness first. If {0} is lost, or somebody has broken into it: switch it off, and run baton recover",
+                "without {0}, the mesh has no majority of its voters, and no rollout and no \
+                 restart can go on. Add a server or a witness first. If {0} is lost, or somebody \
+                 has broken into it: switch it off, and run baton recover",
                 self.cluster().node_name(node)
             )));
         }

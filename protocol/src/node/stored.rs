@@ -22,7 +22,8 @@ pub enum StartError {
     Value { key: DiskKey, error: DecodeError },
     /// State whose rules this version does not have.
     #[error(
-        "this server's data has format {0}, which needs a migration. Nothing was changed, and the services keep running. Run: baton migrate"
+        "this server's data has format {0}, which needs a migration. Nothing was changed, and \
+         the services keep running. Run: baton migrate"
     )]
     NeedsMigration(Level),
     /// Log from which the consensus cannot continue.

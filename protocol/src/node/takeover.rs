@@ -145,7 +145,8 @@ impl Node {
         }
         match cluster.voters().voters.values().copied().find(is_unaccounted_for) {
             Some(unreachable) => Err(format!(
-                "{0} votes and does not answer. Switch it on, or state that it is off for good: --off {0}",
+                "{0} votes and does not answer. Switch it on, or state that it is off for good: \
+                 --off {0}",
                 cluster.node_name(unreachable)
             )),
             None => Ok(()),
@@ -160,8 +161,9 @@ impl Node {
         let Some((node, index)) = catch_up_source else { return Ok(()) };
         self.replica.handle(now, replica::Input::Ahead(node, index));
         Err(OperationError::conflict(format!(
-            "{0} claims to know later changes, which this server tries to fetch. Repeat the command. If that does not help: run it \
-             on {0}, or go on without these changes by --as-is",
+            "{0} claims to know later changes, which this server tries to fetch. Repeat the \
+             command. If that does not help: run it on {0}, or go on without these changes by \
+             --as-is",
             self.cluster().node_name(node)
         )))
     }

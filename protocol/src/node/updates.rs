@@ -1,10 +1,9 @@
 //! Reacts to applied log entries: responds to requests, and passes changes of the cluster state to
 //! this node's machines.
 
-use crate::node::Node;
 use crate::node::event::{NodeDiagnostic, Output};
-use crate::node::operations;
 use crate::node::requests::{INTERNAL_REQUEST, Requester};
+use crate::node::{Node, operations};
 use crate::wire::Message;
 use baton_agent::desired_state::DesiredState;
 use baton_base::collect::CollectTree as _;

@@ -45,8 +45,8 @@ impl Node {
     }
 
     /// Returns whether this node gets the log from other voters, and not from the consensus. The
-    /// consensus delivers only stored entries, so without this, commands on a voter that cannot write
-    /// would never see their result.
+    /// consensus delivers only stored entries, so without this, commands on a voter that cannot
+    /// write would never see their result.
     pub(super) fn follows_log(&self) -> bool {
         !self.is_voting() || (self.write_fault().is_some() && !self.is_leader())
     }

@@ -6,8 +6,7 @@ use baton_rollout::health::leader::status::Trouble;
 use serde::{Deserialize, Serialize};
 
 use super::{MeshStatus, list_names};
-use crate::fix::Fix;
-use crate::fix::ShellContext;
+use crate::fix::{Fix, ShellContext};
 use crate::shell::suggest;
 
 /// Sentence about the mesh, with the command that helps.

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use baton_base::slot::Slot;
-use baton_traffic::balancer::reading;
-use baton_traffic::balancer::reading::AgentCheckState;
+use baton_traffic::balancer::reading::{self, AgentCheckState};
 
 use crate::haproxy_checks::{CheckedServer, HealthSnapshot};
 use baton_api::client::ApiClient;

@@ -31,8 +31,7 @@ use baton_release::manifest::Manifest;
 use super::pack::find_known_version;
 use super::partial::BeginOutcome;
 use super::{Store, decode_header};
-use baton_files::error::IoContext;
-use baton_files::error::{SourceError, StoreError};
+use baton_files::error::{IoContext, SourceError, StoreError};
 use baton_files::runnable::check_service;
 
 /// First bytes of a release file.

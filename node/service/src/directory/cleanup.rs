@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::dir_ops::DirOps as _;
-use super::dir_ops::{DirHandle, inodes};
+use super::dir_ops::{DirHandle, DirOps as _, inodes};
 use super::in_use::UseKind;
 use super::locked::{LOCK, LockedDirectory, NEW_RECORD, Priority, View};
 use super::record::{ContentHasher, EntryContent, ViewRecord, read_content, record_key, walk};

@@ -12,8 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::dir_ops::DirHandle;
-use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, DirOps as _};
 use super::locked::LockedDirectory;
 use super::record::{read_content, walk};
 use super::{GroupDirectory, LOCAL_FILES, database, fs_step};

@@ -14,8 +14,7 @@ use baton_base::id::ReleaseId;
 use rustix::fs::{Mode, OFlags, open, statvfs};
 
 use super::copy::CopiedEntries;
-use super::dir_ops::DirHandle;
-use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, DirOps as _};
 use super::locked::{LockedDirectory, View};
 use super::record::{EntryContent, ViewRecord, read_content, record_key, walk};
 use super::unsynced::UnsyncedEntries;

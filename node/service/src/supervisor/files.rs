@@ -15,15 +15,14 @@ use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::{ProcessState, Supervisor, blocking};
-use crate::command;
 use crate::directory::{DirPermissions, LinkMode, persist};
 use crate::hooks::Hooks;
-use crate::kind;
 use crate::launch::{Audience, Launch, Launcher};
 use crate::settings_hashes::SettingsFiles;
 use crate::shim::message::StartParams;
 use crate::systemd::unit_file;
 use crate::unadopt_marker::UnadoptMarker;
+use crate::{command, kind};
 use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 use baton_host::user::ProcessUser;

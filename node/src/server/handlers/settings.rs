@@ -11,8 +11,7 @@ use baton_document::definition::ServiceLayout;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
 use baton_rollout::settings::command::{SealedChange, SettingsActivation};
-use baton_rollout::settings::edit;
-use baton_rollout::settings::edit::SettingsEdit;
+use baton_rollout::settings::edit::{self, SettingsEdit};
 use baton_rollout::settings::state::VariableScope;
 
 use super::plans::{Change, enforce_checks};

@@ -17,15 +17,15 @@ use super::{permission_handlers, upload};
 use crate::driver::NodeHandle;
 use crate::server::endpoints::RecordingRouter;
 use crate::server::handlers::plans::{Change, build_plan, enforce_checks};
-use crate::server::handlers::rollouts;
-use crate::server::handlers::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
+use crate::server::handlers::{
+    Body, NodeExtractor, Query, Reply, inspect, parse_param, rollouts, submit,
+};
 use baton_api::error::ApiError;
 use baton_api::fix::Fix;
 use baton_api::remote_request::{CommandDraft, DraftRequest, RemotePlanRequest};
 use baton_api::request::{Accepted, RolloutQuery};
 use baton_api::routes;
-use baton_api::view::SiteView;
-use baton_api::view::{self, PlannedRelease, RolloutPlan, RolloutView};
+use baton_api::view::{self, PlannedRelease, RolloutPlan, RolloutView, SiteView};
 use baton_host::{clock, keys};
 
 /// Minimum time between two operator commands of the same key. More would only fill the audit log.

@@ -31,7 +31,8 @@ pub struct Assignment {
     pub last_rollout: Option<RolloutId>,
     /// How long a service must be ready to count as available.
     pub min_healthy: Duration,
-    /// Whether that time is only the default, and the node has no check or watched unit that could fail in it.
+    /// Whether that time is only the default, and the node has no check or watched unit that could
+    /// fail in it.
     pub may_skip_min_healthy: bool,
     /// Whether the group is rolling back, which uses a shorter `min_healthy`.
     pub is_rollback: bool,

@@ -11,8 +11,7 @@ use super::state::ServiceState;
 use super::timing::probe_time;
 use super::{ControllerContext, ServiceController};
 use crate::service::Connections;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_problem::fix::Fix;
 use baton_rollout::legacy_text::WAITS_FOR_CONNECTIONS;
@@ -193,10 +192,14 @@ impl ServiceController {
             DrainProgress::AwaitsBalancers | DrainProgress::AwaitsConnections(_) => {}
             DrainProgress::Ended { left_open: open @ 1.. } if self.keeps_connections(context) => {
                 let timeout = self.drain_timeout(&self.active, context);
-                self.give_up(context, format!(
-                    "not drained within {timeout:?}: {open} of its connections are still open, and the running release has \
-                     on_timeout = \"fail\". To end them, deploy a release with timeout = \"0s\" under [drain]"
-                ));
+                self.give_up(
+                    context,
+                    format!(
+                        "not drained within {timeout:?}: {open} of its connections are still open, \
+                     and the running release has on_timeout = \"fail\". To end them, deploy a \
+                     release with timeout = \"0s\" under [drain]"
+                    ),
+                );
             }
             DrainProgress::Ended { left_open } => {
                 self.connections_left_open = left_open;
@@ -341,25 +344,27 @@ impl ServiceController {
                 .hook_error()
                 .unwrap_or_else(|| "the hook before_drain has not ended".to_owned()),
             (DrainBlocker::Arrivals, _) if self.assignment.has_external_balancer => format!(
-                "new connections keep arriving, so the outer balancer still sends to this server. Let it check {HEALTH_PATH}, and \
-                 set balancer_delay under [drain] to the time that it needs"
+                "new connections keep arriving, so the outer balancer still sends to this \
+                 server. Let it check {HEALTH_PATH}, and set balancer_delay under [drain] to the \
+                 time that it needs"
             ),
             (DrainBlocker::Arrivals, _) => format!(
-                "new connections keep arriving, or requests on open ones, so a balancer to which baton is not connected still sends to this \
-                 server. Let it check the health path, /{group} on port 7401, or use hooks. To stop the service regardless, deploy \
-                 a release with timeout = \"0s\" under [drain]"
+                "new connections keep arriving, or requests on open ones, so a balancer to which \
+                 baton is not connected still sends to this server. Let it check the health path, \
+                 /{group} on port 7401, or use hooks. To stop the service regardless, deploy a \
+                 release with timeout = \"0s\" under [drain]"
             ),
             (DrainBlocker::Balancer, AgentCheckState::Works) => {
                 "the balancer still sends".to_owned()
             }
             (DrainBlocker::Balancer, AgentCheckState::Unreachable) => format!(
-                "the balancer still sends, because it cannot connect to the \
-                 agent-check of this server (tcp/7401, or `agent_check` in node.toml). For the cause: {}",
+                "the balancer still sends, because it cannot connect to the agent-check of this \
+                 server (tcp/7401, or `agent_check` in node.toml). For the cause: {}",
                 Fix::doctor()
             ),
             (DrainBlocker::Balancer, AgentCheckState::Missing) => format!(
-                "the balancer still sends, because it has no agent-check for this server: on its machine, \
-                 run {}",
+                "the balancer still sends, because it has no agent-check for this server: on its \
+                 machine, run {}",
                 Fix::apply_haproxy(group)
             ),
         }

@@ -6,14 +6,13 @@ use super::ServiceController;
 use super::output::ServiceAction;
 use crate::releases::ReleaseManager;
 use baton_base::id::ReleaseId;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_rollout::health::report::FilesReport;
 
 impl ServiceController {
     /// Whether `release` can replace the running one by a file switch. Both must consist only of
-    /// files. A server that has hooks or an activation command, or that leaves the group, goes out of
-    /// service anyway.
+    /// files. A server that has hooks or an activation command, or that leaves the group, goes out
+    /// of service anyway.
     pub(super) fn can_switch_files_to(
         &self,
         release_manager: &ReleaseManager,

@@ -1,6 +1,6 @@
-//! Decides when the first release of a group has failed. Such a release has no predecessor to go back
-//! to, so the verdict only lets the waiting command end early, with the cause. The service keeps
-//! running, and the rollout goes on if it recovers.
+//! Decides when the first release of a group has failed. Such a release has no predecessor to go
+//! back to, so the verdict only lets the waiting command end early, with the cause. The service
+//! keeps running, and the rollout goes on if it recovers.
 
 use core::time::Duration;
 

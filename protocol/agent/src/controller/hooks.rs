@@ -15,8 +15,7 @@ use super::output::{BalancerInstruction, ControllerOutput, ServiceAction, Traffi
 use super::probe_failure::ProbeState;
 use crate::releases::ReleaseManager;
 use baton_base::backoff::Backoff;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_rollout::health::report::ServiceCondition;
 

@@ -13,11 +13,10 @@ use super::state::ServiceState;
 use super::timing::probe_time;
 use super::{Assignment, ControllerContext, ServiceController};
 use crate::releases::ReleaseManager;
-use baton_base::failpoint::Failpoint;
+use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_base::{failpoint, mutant};
 use baton_rollout::log::command::{CloseProof, ClusterCommand};
 use baton_rollout::permit::state::PermitPhase;
 use baton_rollout::permit::timing::REPEAT_INTERVAL;
@@ -95,8 +94,8 @@ impl ServiceController {
         }
     }
 
-    /// Sets how long the active instance must be ready. Files get no such time by default, unless something
-    /// could show a failure meanwhile.
+    /// Sets how long the active instance must be ready. Files get no such time by default, unless
+    /// something could show a failure meanwhile.
     pub(super) fn update_min_healthy(&mut self, release_manager: &ReleaseManager) {
         let Assignment { may_skip_min_healthy, is_watched, has_hooks, site, .. } = &self.assignment;
         let is_unobserved = |spec: &ServiceSpec| {

@@ -9,9 +9,8 @@ use super::output::{BalancerInstruction, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
 use super::{ControllerContext, ServiceController};
 use crate::service::InstanceProcess;
-use baton_base::failpoint::Failpoint;
-use baton_base::mutant::Mutant;
-use baton_base::{failpoint, mutant};
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::mutant::{self, Mutant};
 
 impl ServiceController {
     /// Chooses the next step from the process that is running.
@@ -23,7 +22,8 @@ impl ServiceController {
             && !self.needs_restart()
             && !self.retry_needs_restart()
         {
-            // A new daemon repeats a start that was cut short. The probe's deadline begins after it.
+            // A new daemon repeats a start that was cut short. The probe's deadline begins after
+            // it.
             self.enter(match self.active.process {
                 InstanceProcess::Starting { .. } => ServiceState::Starting,
                 _ => ServiceState::Probing { since: context.now, is_proven: false },

@@ -10,8 +10,7 @@ use super::assignment::VariableAccess;
 use super::instance::Instance;
 use crate::service::{InstanceProcess, ServiceEvent};
 use baton_base::id::{ReleaseId, RevisionId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::slot::Slot;
 use baton_problem::fix::Fix;
 use baton_rollout::health::report::{ServiceCondition, SettingsReport};
@@ -56,10 +55,13 @@ impl ServiceController {
             VariableAccess::Open => return None,
             VariableAccess::Blocked(inconsistency) => inconsistency.describe(),
             VariableAccess::Awaited => {
-                "waiting for the secrets of the group, which another of its servers or the holder of the recovery key passes on".to_owned()
+                "waiting for the secrets of the group, which another of its servers or the \
+                 holder of the recovery key passes on"
+                    .to_owned()
             }
             VariableAccess::Denied => format!(
-                "without the secrets of the group, because no command or token has named it for this server: {}",
+                "without the secrets of the group, because no command or token has named it for \
+                 this server: {}",
                 Fix::admit("SERVER", &self.group)
             ),
         };

@@ -11,12 +11,11 @@ use super::spare::SpareState;
 use super::state::{AfterRecording, ServiceState};
 use super::timing::probe_time;
 use super::{ControllerContext, ServiceController};
-use baton_base::failpoint::Failpoint;
+use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::slot::SideBySide;
 use baton_base::time::Instant;
-use baton_base::{failpoint, mutant};
 use baton_problem::fix::Fix;
 use baton_rollout::log::command::{CloseProof, ClusterCommand};
 use baton_rollout::maintenance::agent::ServiceUsage;
@@ -139,10 +138,13 @@ impl ServiceController {
         );
         match self.is_checked_as_whole {
             true => format!(
-                "its balancer checks the whole server, and so cannot send the users to its second_port. For two slots, {local_nginx_hint}"
+                "its balancer checks the whole server, and so cannot send the users to its \
+                 second_port. For two slots, {local_nginx_hint}"
             ),
             false => format!(
-                "no balancer is known that would send the users to its second_port. On HAProxy's server, run: {}. For nginx: baton lb nginx. For other balancers, {local_nginx_hint}",
+                "no balancer is known that would send the users to its second_port. On HAProxy's \
+                 server, run: {}. For nginx: baton lb nginx. For other balancers, \
+                 {local_nginx_hint}",
                 Fix::apply_haproxy(group)
             ),
         }

@@ -9,8 +9,7 @@
 use super::state::ServiceState;
 use super::{ControllerContext, ServiceController};
 use crate::service::InstanceProcess;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
 use baton_rollout::group::state::MemberState;

@@ -244,8 +244,8 @@ impl ServiceController {
             && !self.serves_alone()
     }
 
-    /// Whether a new server has users despite a failing page. It stays new, so that it loses them when
-    /// the others are back.
+    /// Whether a new server has users despite a failing page. It stays new, so that it loses them
+    /// when the others are back.
     pub(super) fn serves_alone(&self) -> bool {
         matches!(self.active.visits.state, VisitState::Doubted { scope: FailureScope::Alone, .. })
     }
@@ -497,7 +497,8 @@ impl ServiceController {
                 let reason = format!("{}\n{}", summarize(&faults).join("; "), result.output);
                 let (reason, tried_secs) = (reason.trim_end(), context.now.since(since).as_secs());
                 let reason = format!(
-                    "{reason}\nbaton has tried for {tried_secs} s. If this answer is meant, name it in `intended` under [ready], or use --no-error-guard"
+                    "{reason}\nbaton has tried for {tried_secs} s. If this answer is meant, name \
+                     it in `intended` under [ready], or use --no-error-guard"
                 );
                 VisitState::Failed(text::shorten(&reason, REASON_BYTES_MAX))
             }
@@ -553,7 +554,8 @@ impl ServiceController {
                     .or(visits.is_ipv4_only.then(|| "IPv4".to_owned()));
                 visits.unreachable_reason = listener.map(|listener| {
                     format!(
-                        "it listens on {listener} only, so the balancer on {} cannot reach it. In baton.toml, let it listen on ${{listen_ip}}",
+                        "it listens on {listener} only, so the balancer on {} cannot reach it. \
+                         In baton.toml, let it listen on ${{listen_ip}}",
                         text::shorten(&balancer, PROBLEM_BYTES_MAX)
                     )
                 });
@@ -594,9 +596,9 @@ impl ServiceController {
     }
 }
 
-/// Returns the state of a new server with a broken page; `None` if it has none, or the other servers
-/// do no better. The server never gives up, because an admin may mend it, and the release is not at
-/// fault.
+/// Returns the state of a new server with a broken page; `None` if it has none, or the other
+/// servers do no better. The server never gives up, because an admin may mend it, and the release
+/// is not at fault.
 fn doubt_about_new_server(
     now: Instant,
     before: &VisitState,

@@ -3,8 +3,7 @@
 use super::output::ServiceAction;
 use super::spare::SpareState;
 use super::{ControllerContext, ServiceController};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_rollout::rollout::canary::CanaryStage;
 use baton_traffic::balancer::weight::Weight;
 

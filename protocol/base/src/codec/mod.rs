@@ -29,7 +29,8 @@ pub enum DecodeError {
     Empty,
     /// The frame was written in another format version.
     #[error(
-        "format version {found}, but this baton reads up to version {readable}: a newer baton has written it, or it is damaged"
+        "format version {found}, but this baton reads up to version {readable}: a newer baton \
+         has written it, or it is damaged"
     )]
     Version {
         /// Version byte that was read.

@@ -42,8 +42,8 @@ pub enum CapError {
     Zero,
     /// Half or more of the members.
     #[error(
-        "max_unavailable {limit} of {members} is half or more of the group: at most {max_without_flag} without \
-         --allow-half"
+        "max_unavailable {limit} of {members} is half or more of the group: at most \
+         {max_without_flag} without --allow-half"
     )]
     Half {
         /// Number of members that could go at once.
@@ -55,9 +55,10 @@ pub enum CapError {
     },
     /// Group with a single member, where any restart is downtime.
     #[error(
-        "the group has one server, so an update means downtime. Behind nginx or HAProxy, a new release can start beside the old \
-         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime. To allow \
-         it once, give that option to baton deploy or baton rollback"
+        "the group has one server, so an update means downtime. Behind nginx or HAProxy, a new \
+         release can start beside the old one: baton group set GROUP --second-port PORT. Or, to \
+         allow the downtime: baton group set GROUP --allow-downtime. To allow it once, give that \
+         option to baton deploy or baton rollback"
     )]
     SingleServer,
 }

@@ -74,7 +74,8 @@ pub enum ParseWindowError {
     Times,
     /// The window has no length.
     #[error(
-        "the end must come after the start, and a window that repeats must be shorter than its day or week"
+        "the end must come after the start, and a window that repeats must be shorter than its \
+         day or week"
     )]
     Empty,
 }

@@ -132,8 +132,8 @@ impl Suspect<'_> {
         has_served && !self.has_baseline_crashed && !self.is_baseline_broken
     }
 
-    /// Whether what the rollout has left in service did clearly better right afterwards than it does
-    /// now. A task that has broken it does so at once.
+    /// Whether what the rollout has left in service did clearly better right afterwards than it
+    /// does now. A task that has broken it does so at once.
     fn did_well_afterwards(self) -> bool {
         let Some((deployment, age)) = self.result else { return false };
         let age = age.min(HISTORY_SECONDS);

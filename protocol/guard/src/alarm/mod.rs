@@ -214,8 +214,8 @@ impl Service<'_> {
         self.last_change?.requests_before
     }
 
-    /// Returns the requests among the latest of `seconds` that are worse than `baseline`. Keeping an
-    /// alarm on takes less certainty than raising it, so that the alarm does not flap.
+    /// Returns the requests among the latest of `seconds` that are worse than `baseline`. Keeping
+    /// an alarm on takes less certainty than raising it, so that the alarm does not flap.
     fn judge(
         self,
         kind: AlarmKind,

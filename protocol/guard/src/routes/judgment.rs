@@ -109,7 +109,8 @@ impl BrokenRoute {
             .unwrap_or_default();
         let past_total = before.served.saturating_add(before.failed);
         format!(
-            "{new_version} has failed {requests} for {route}{hangs}. Before, that route failed {} of {past_total}{meanwhile}",
+            "{new_version} has failed {requests} for {route}{hangs}. Before, that route failed \
+             {} of {past_total}{meanwhile}",
             before.failed
         )
     }

@@ -9,8 +9,8 @@ use core::time::Duration;
 
 use baton_base::time::Instant;
 
-/// Largest factor. It allows round trips of 3 s, beyond which no permit is granted anyway, and keeps
-/// the timeout below the 10 s for which commands wait for an election.
+/// Largest factor. It allows round trips of 3 s, beyond which no permit is granted anyway, and
+/// keeps the timeout below the 10 s for which commands wait for an election.
 const FACTOR_MAX: u64 = 4;
 
 /// Time after which the factor halves again.

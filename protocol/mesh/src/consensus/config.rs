@@ -18,8 +18,8 @@ pub const ELECTION_TICKS: usize = 10;
 /// few late ones cause no election.
 pub const HEARTBEAT_TICKS: usize = 2;
 
-/// Ticks through which a follower sleeps while it hears from its leader. The next heartbeat comes earlier, so
-/// the follower of an idle mesh needs no timer.
+/// Ticks through which a follower sleeps while it hears from its leader. The next heartbeat comes
+/// earlier, so the follower of an idle mesh needs no timer.
 pub const CALM_TICKS: u32 = 2 * HEARTBEAT_TICKS as u32;
 
 /// Maximum number of missed ticks that are replayed after a late wake-up. More would only start one

@@ -29,8 +29,8 @@ const SOURCES_MAX: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patch {
     pub base: ReleaseId,
-    /// Indexes of the base's chunks that make up the dictionary, in its order. They count within the
-    /// same part of the release as the patched chunks.
+    /// Indexes of the base's chunks that make up the dictionary, in its order. They count within
+    /// the same part of the release as the patched chunks.
     pub sources: Vec<u32>,
     #[serde(with = "serde_bytes")]
     delta: Vec<u8>,

@@ -1,5 +1,5 @@
-//! The patch of an upload. Its dictionary may have parts of chunks, because a client that knows its base only
-//! by [signatures](super::signatures) has no other bytes of it.
+//! The patch of an upload. Its dictionary may have parts of chunks, because a client that knows its
+//! base only by [signatures](super::signatures) has no other bytes of it.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,8 @@ pub struct RangePatch {
 }
 
 impl RangePatch {
-    /// Returns the patch and its size, or `None` if it saves too little, or if a receiver would refuse it.
+    /// Returns the patch and its size, or `None` if it saves too little, or if a receiver would
+    /// refuse it.
     /// `dictionary` holds the bytes of the `sources`.
     pub fn make(
         sources: Vec<SourceRange>,
@@ -47,8 +48,8 @@ impl RangePatch {
         self.sources.chunk_by(|one, next| one.chunk == next.chunk)
     }
 
-    /// Bounds what a sender can make a receiver read and allocate. Similar chunks and matching blocks each get
-    /// the room of a whole dictionary.
+    /// Bounds what a sender can make a receiver read and allocate. Similar chunks and matching
+    /// blocks each get the room of a whole dictionary.
     fn is_within_limits(&self, plain_len: usize) -> bool {
         let dictionary_len: u64 = self.sources.iter().map(|range| u64::from(range.len)).sum();
         self.result.len as usize == plain_len
@@ -56,10 +57,12 @@ impl RangePatch {
             && dictionary_len <= 2 * dictionary_bytes_max(plain_len) as u64
     }
 
-    /// Returns the `plain_len` bytes from which the patch was made. `read` returns a chunk of the base.
+    /// Returns the `plain_len` bytes from which the patch was made. `read` returns a chunk of the
+    /// base.
     ///
     /// # Errors
-    /// The patch is damaged or over its limits, or the base has other bytes than its sender assumed.
+    /// The patch is damaged or over its limits, or the base has other bytes than its sender
+    /// assumed.
     pub fn apply(
         &self,
         plain_len: usize,

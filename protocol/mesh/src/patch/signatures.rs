@@ -1,7 +1,9 @@
-//! Finds the bytes that a client shares with a base that only the server has, as rsync does: the server sends
-//! a short hash of each block, its *signature*, and the client rolls that hash over its own bytes.
+//! Finds the bytes that a client shares with a base that only the server has, as rsync does: the
+//! server sends a short hash of each block, its *signature*, and the client rolls that hash over
+//! its own bytes.
 //!
-//! A signature has 56 bits, so a false match is rare, and no second hash is needed. It only fails a patch.
+//! A signature has 56 bits, so a false match is rare, and no second hash is needed. It only fails a
+//! patch.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +34,8 @@ pub struct SignatureRequest {
 }
 
 impl SignatureRequest {
-    /// Chooses the smallest blocks with which the response for `total_bytes` has at most `response_bytes_max`.
+    /// Chooses the smallest blocks with which the response for `total_bytes` has at most
+    /// `response_bytes_max`.
     pub fn new(chunks: Vec<u32>, total_bytes: u64, response_bytes_max: usize) -> Self {
         let blocks_max = ((response_bytes_max / (SIGNATURE_BYTES + 1)) as u64).clamp(1, BLOCKS_MAX);
         let block_len = u32::try_from(total_bytes.div_ceil(blocks_max)).unwrap_or(u32::MAX);
@@ -44,7 +47,8 @@ impl SignatureRequest {
         total_bytes / u64::from(self.block_len) * SIGNATURE_BYTES as u64 * 4 / 3
     }
 
-    /// Returns the signatures, or `None` if the request is over its limits. `lens` are those of the base's chunks.
+    /// Returns the signatures, or `None` if the request is over its limits. `lens` are those of the
+    /// base's chunks.
     /// A chunk that `read` does not find gets signatures that match nothing.
     pub fn respond(&self, lens: &[u32], read: impl Fn(u32) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
         let is_valid =

@@ -2,8 +2,8 @@
 //! also found under another name, at another offset, or inside an uncompressed archive.
 //!
 //! A *feature* is the hash of 32 consecutive bytes. The hash itself decides which ones are sampled,
-//! so equal runs of bytes have equal features wherever they lie (Manber, "Finding similar files in a
-//! large file system", 1994). Only the seed uses features, so they are no part of any format.
+//! so equal runs of bytes have equal features wherever they lie (Manber, "Finding similar files in
+//! a large file system", 1994). Only the seed uses features, so they are no part of any format.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +46,8 @@ static GEAR: [u64; 256] = {
     table
 };
 
-/// Calls `found` with each sampled feature. The rolling hash moves two bits for each byte, so a byte
-/// has left it after 32 more.
+/// Calls `found` with each sampled feature. The rolling hash moves two bits for each byte, so a
+/// byte has left it after 32 more.
 fn for_each_feature(bytes: &[u8], sampling_bits: u32, mut found: impl FnMut(u32)) {
     let (threshold, mut hash, mut next_position) = (u64::MAX >> sampling_bits, 0_u64, 0);
     for (position, byte) in bytes.iter().enumerate() {

@@ -62,7 +62,8 @@ pub enum TransferCommand {
 pub struct UploadPolicy {
     pub patch: Option<PatchPolicy>,
     pub compression: CompressionPolicy,
-    /// Whether the link is known to be so fast that a [thorough](crate::compression::Effort) compression never pays.
+    /// Whether the link is known to be so fast that a [thorough](crate::compression::Effort)
+    /// compression never pays.
     pub is_link_fast: bool,
 }
 
@@ -92,10 +93,12 @@ pub enum CompressionPolicy {
 
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The node wants or serves an object. Ignored if the object is known, or if `have` does not fit
+    /// The node wants or serves an object. Ignored if the object is known, or if `have` does not
+    /// fit
     /// `chunks`.
     Want(WantedObject),
-    /// An object may travel as patches against the same part of this release. An earlier base is preferred.
+    /// An object may travel as patches against the same part of this release. An earlier base is
+    /// preferred.
     PatchBase { object: ObjectId, base: ReleaseId },
     /// The node neither wants nor serves the object any more.
     Forget { object: ObjectId },

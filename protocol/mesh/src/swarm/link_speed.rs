@@ -16,8 +16,9 @@ const SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
 /// sample may only show a busy machine. A pause of this length ends a transfer.
 const SLOW_DELAY: Duration = Duration::from_secs(1);
 
-/// Patches and compressed bytes are made too slowly to show a faster link. So after this many of them, one
-/// probe goes without patches, and on a fast link also plain: soon while the speed is unknown, and then rarely.
+/// Patches and compressed bytes are made too slowly to show a faster link. So after this many of
+/// them, one probe goes without patches, and on a fast link also plain: soon while the speed is
+/// unknown, and then rarely.
 const FIRST_PROBE_AFTER_BYTES: u64 = 32 * 1024 * 1024;
 const PROBE_AFTER_BYTES: u64 = 1024 * 1024 * 1024;
 

@@ -189,8 +189,8 @@ impl ObjectState {
         !self.have.is_full()
     }
 
-    /// Returns whether this node chooses the form in which blocks go to a neighbor. Otherwise it passes them on as
-    /// they have come, so that each is compressed or patched once.
+    /// Returns whether this node chooses the form in which blocks go to a neighbor. Otherwise it
+    /// passes them on as they have come, so that each is compressed or patched once.
     pub fn chooses_form_for(&self, node: NodeId) -> bool {
         self.is_origin || self.views.get(&node).is_some_and(|view| view.is_late)
     }

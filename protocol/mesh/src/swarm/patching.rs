@@ -1,9 +1,9 @@
 //! Chooses the form in which a block travels: as a patch, compressed or plain.
 //!
-//! An origin (the node where an object was seeded) makes patches while its link is slower than making
-//! them. Other nodes forward what they have received, and make patches only for a neighbor that comes
-//! after they have all blocks. A neighbor gets patches if it has announced the whole base, and until it
-//! has failed to read it.
+//! An origin (the node where an object was seeded) makes patches while its link is slower than
+//! making them. Other nodes forward what they have received, and make patches only for a neighbor
+//! that comes after they have all blocks. A neighbor gets patches if it has announced the whole
+//! base, and until it has failed to read it.
 
 use super::event::{CompressionPolicy, PatchPolicy, UploadPolicy};
 use super::machine::Swarm;
@@ -38,7 +38,8 @@ impl Swarm {
         let object = self.objects.get(&object_id);
         let is_forwarding = object.is_some_and(|object| !object.chooses_form_for(to));
         let is_probe = !is_forwarding && link.is_probing();
-        // Only acknowledgments show a link's speed, and a forwarder gets them late. So it follows its senders.
+        // Only acknowledgments show a link's speed, and a forwarder gets them late. So it follows
+        // its senders.
         let arrives_plain = object.is_some_and(|object| {
             object.is_incomplete() && object.progress.bytes_saved_receiving == 0
         });

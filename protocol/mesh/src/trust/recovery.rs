@@ -18,7 +18,8 @@ pub enum RecoveryError {
     Length(usize),
     /// Character that does not occur in a recovery text.
     #[error(
-        "'{letter}' in group {group} is a typing error: a recovery key has only the letters A to Z and the digits 2 to 7"
+        "'{letter}' in group {group} is a typing error: a recovery key has only the letters A to \
+         Z and the digits 2 to 7"
     )]
     Letter {
         letter: char,

@@ -1,6 +1,8 @@
-//! The changes in the mesh that are reported to admins. Each node derives them from its own copy of the log.
+//! The changes in the mesh that are reported to admins. Each node derives them from its own copy of
+//! the log.
 //!
-//! [`event`] defines the events, and [`observer`] detects them, with `rollouts`, `servers`, `health` and `jobs`.
+//! [`event`] defines the events, and [`observer`] detects them, with `rollouts`, `servers`,
+//! `health` and `jobs`.
 
 pub mod event;
 mod health;

@@ -183,8 +183,8 @@ impl ObservedServers {
                     missing_names.join(", ")
                 };
                 let detail = format!(
-                    "services keep running, but nothing can be deployed or rolled back from there. Voters without a connection: \
-                     {missing_list}. To find the cause: {}",
+                    "services keep running, but nothing can be deployed or rolled back from \
+                     there. Voters without a connection: {missing_list}. To find the cause: {}",
                     Fix::doctor()
                 );
                 Some(MonitorEvent { detail: Some(detail), ..lost_event })

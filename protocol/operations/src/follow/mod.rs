@@ -284,7 +284,8 @@ impl Follower {
         // An aborted rollback would leave the bad release on some servers.
         let subcommand = if back { "resume" } else { "abort" };
         Some(format!(
-            "later pushes wait, because the rollout of {version} is paused: {reason}. To let them through: baton rollout {subcommand} -g {group}"
+            "later pushes wait, because the rollout of {version} is paused: {reason}. To let \
+             them through: baton rollout {subcommand} -g {group}"
         ))
     }
 }

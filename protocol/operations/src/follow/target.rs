@@ -120,8 +120,8 @@ impl FollowTarget {
         }
     }
 
-    /// Returns the version that the group runs, if the target is a release with a lower number, such
-    /// as a fix for an old line. `past` has the group's last rollouts, the latest first.
+    /// Returns the version that the group runs, if the target is a release with a lower number,
+    /// such as a fix for an old line. `past` has the group's last rollouts, the latest first.
     pub fn newer_in_service<'a>(&self, past: &'a [RolloutSummary]) -> Option<&'a str> {
         let Self::Release { version, .. } = self else { return None };
         let running = &past.iter().find(|rollout| rollout.phase == PastPhase::Done)?.version;

@@ -130,7 +130,8 @@ fn paused_rollout_suggests_the_command_that_unblocks_later_pushes() {
         let paused =
             RolloutSummary { reason, ..rollout("a", PastPhase::Paused { is_rolling_back: back }) };
         let reason = Some(format!(
-            "later pushes wait, because the rollout of a is paused: web1 has failed. To let them through: baton rollout {subcommand} -g web"
+            "later pushes wait, because the rollout of a is paused: web1 has failed. To let them \
+             through: baton rollout {subcommand} -g web"
         ));
         assert_eq!(
             follower().next(at(0), &facts("b", &[paused])),

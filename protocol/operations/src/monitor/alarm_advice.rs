@@ -1,7 +1,6 @@
 //! The advice that comes with an alarm. It follows from the alarm's cause.
 
-use baton_base::id::GroupName;
-use baton_base::id::ReleaseId;
+use baton_base::id::{GroupName, ReleaseId};
 use baton_guard::alarm::AlarmKind;
 use baton_guard::alarm::cause::AlarmCause;
 use baton_problem::fix::{Fix, log_hint};

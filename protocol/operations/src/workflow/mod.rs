@@ -1,5 +1,6 @@
-//! Plans for work on several servers. A plan is a function from what is desired and what is observed
-//! to the next [`WorkflowStep`]. The command line and the simulator carry out the same plans.
+//! Plans for work on several servers. A plan is a function from what is desired and what is
+//! observed to the next [`WorkflowStep`]. The command line and the simulator carry out the same
+//! plans.
 //!
 //! - [`turns`]: the same work on each server, as in `upgrade`, `guard --all` and provisioning
 //! - [`upgrade`]: one server's turn in an upgrade of baton

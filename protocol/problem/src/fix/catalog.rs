@@ -10,13 +10,15 @@ use baton_base::id::GroupName;
 pub fn log_hint(name: &GroupName, is_files_only: bool) -> Explanation {
     match is_files_only {
         true => explain(
-            "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2",
+            "the error log of the web server or of PHP, usually in /var/log/nginx or \
+             /var/log/apache2",
         ),
         false => explain("").suggest("", Fix::logs(name)),
     }
 }
 
-/// Starts of the commands that affect the machine on which they run. On a laptop, they need `--ssh`.
+/// Starts of the commands that affect the machine on which they run. On a laptop, they need
+/// `--ssh`.
 const PER_SERVER: [&str; 11] = [
     "config ",
     "follow",

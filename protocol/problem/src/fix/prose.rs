@@ -51,8 +51,8 @@ fn adapt_start(before: &str, command: &str, shell: &ShellContext) -> Option<(Str
     let names_after_on = sentence
         .rmatch_indices("on ")
         .filter_map(|(at, on)| sentence[at + on.len()..].split([':', ',']).next());
-    // The server can also be a prefix, as in "lb1: its file is wrong. Run there: baton …". This does
-    // not apply to `join`, which runs on a machine that is not a member yet.
+    // The server can also be a prefix, as in "lb1: its file is wrong. Run there: baton …". This
+    // does not apply to `join`, which runs on a machine that is not a member yet.
     // A line's first prefix counts, because a later one may only end a phrase: "cannot add web4:".
     let words = before.rsplit('\n').flat_map(|line| line.split(' '));
     let prefixes = words.filter_map(|word| word.strip_suffix(':')).filter(|_| name != "join");

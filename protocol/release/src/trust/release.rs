@@ -5,8 +5,7 @@
 //! a release. So neither the replicated state nor a server that lies about it can make a node run
 //! anything else.
 
-use crate::header::Header;
-use crate::header::ReadHeader as _;
+use crate::header::{Header, ReadHeader as _};
 use baton_base::codec::DecodeError;
 use baton_base::id::{KeyName, MeshId, ServiceName};
 use baton_base::limits::COMMAND_BYTES_MAX;
@@ -42,14 +41,14 @@ pub enum ReleaseError {
     TooManySignatures(usize),
     /// Release that no publisher of this mesh has signed.
     #[error(
-        "no key of this mesh has signed the release; sign it with a key that baton credential new made on the server that \
-         founded this mesh"
+        "no key of this mesh has signed the release; sign it with a key that baton credential \
+         new made on the server that founded this mesh"
     )]
     Unsigned,
     /// Release signed by a key for other services.
     #[error(
-        "the key {key} may sign releases of {services}, and not of {service}; to make a key for it: baton credential new \
-         NAME --service {service}"
+        "the key {key} may sign releases of {services}, and not of {service}; to make a key for \
+         it: baton credential new NAME --service {service}"
     )]
     OtherService {
         /// Key that signed the release.
@@ -59,18 +58,20 @@ pub enum ReleaseError {
         service: ServiceName,
     },
     #[error(
-        "the key {0}, which signed the release, was revoked; sign the files with another key, as a new version"
+        "the key {0}, which signed the release, was revoked; sign the files with another key, as \
+         a new version"
     )]
     Revoked(KeyName),
     #[error(
-        "the key {0}, which signed the release, has expired; make a new one on the server that founded the mesh: baton \
-         credential new"
+        "the key {0}, which signed the release, has expired; make a new one on the server that \
+         founded the mesh: baton credential new"
     )]
     Expired(KeyName),
     /// Release with a sequence number that no correct clock gives. All later releases would need a
     /// higher one.
     #[error(
-        "the clock was more than a day ahead when the release was signed; correct it, and sign the release again"
+        "the clock was more than a day ahead when the release was signed; correct it, and sign \
+         the release again"
     )]
     FromFuture,
 }
@@ -161,8 +162,7 @@ mod tests {
     use baton_base::id::{ChunkHash, Sequence};
     use baton_mesh::chunk::ChunkRef;
     use baton_mesh::trust::credential::{Rights, SignedCredential, Signer};
-    use baton_mesh::trust::key::SecretKey;
-    use baton_mesh::trust::key::Signature;
+    use baton_mesh::trust::key::{SecretKey, Signature};
 
     fn header(service: &str) -> Header {
         Header {

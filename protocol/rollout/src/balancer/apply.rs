@@ -137,8 +137,7 @@ mod tests {
     use crate::tests::{TestCluster, node};
     use baton_base::id::Incarnation;
     use baton_document::definition::{GroupDefinition, GroupDomains};
-    use baton_traffic::balancer::state::CertificateReport;
-    use baton_traffic::balancer::state::CertificateState;
+    use baton_traffic::balancer::state::{CertificateReport, CertificateState};
     use baton_traffic::site::certificate::Urgency;
 
     fn shop() -> Domain {

@@ -1,4 +1,5 @@
-//! Hands the log and the health reports to `baton_traffic`, which says whether an instance gets users.
+//! Hands the log and the health reports to `baton_traffic`, which says whether an instance gets
+//! users.
 
 use core::net::IpAddr;
 
@@ -85,8 +86,8 @@ impl<'a> GroupStatus<'a> {
         group.share_of_users(0)?;
         let blocker = match group.impossible_share() {
             Some(share) => Explanation::from(format!(
-                "{share} % of the users need all servers of {name}: add a server, or choose smaller \
-                 --stages"
+                "{share} % of the users need all servers of {name}: add a server, or choose \
+                 smaller --stages"
             )),
             None => self.traffic().share_blocker(&Vec::from_iter(group.counted_members()))?,
         };
@@ -134,7 +135,8 @@ impl<'a> GroupStatus<'a> {
         Some(format!("on {}, {}", self.cluster.node_name(watcher), warning.problem))
     }
 
-    /// Returns why a balancer cannot connect to a ready service, if that listens in the wrong place.
+    /// Returns why a balancer cannot connect to a ready service, if that listens in the wrong
+    /// place.
     pub fn listener_fault(self, node: NodeId) -> Option<ConnectionDiagnosis> {
         let listener = self.service(node)?.visit.listener()?;
         let (_, server) = self.failed_check(node)?;

@@ -17,8 +17,8 @@ use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::key::Signature;
 
-/// Decodes a state, and applies those of the `entries` that follow it. The releases of the result are
-/// unsigned.
+/// Decodes a state, and applies those of the `entries` that follow it. The releases of the result
+/// are unsigned.
 pub fn replay(
     state: &[u8],
     entries: Vec<(LogIndex, CommittedEntry)>,

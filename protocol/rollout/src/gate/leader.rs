@@ -84,12 +84,12 @@ impl HealthReports {
                 format!("{name}, which measures the gate {gate}, is silent")
             }
             (None, Some(Member { name, .. })) => format!(
-                "{name} measures the gate {gate}, and may not do so for {group}. If it should: baton server allow {name} \
-                 --balancer {group}"
+                "{name} measures the gate {gate}, and may not do so for {group}. If it should: \
+                 baton server allow {name} --balancer {group}"
             ),
             (None, None) => format!(
-                "no server measures the gate {gate}: describe it in /etc/baton/node.toml of one, as [gates.{gate}], and \
-                 run there: baton config reload"
+                "no server measures the gate {gate}: describe it in /etc/baton/node.toml of one, \
+                 as [gates.{gate}], and run there: baton config reload"
             ),
         })
     }

@@ -11,8 +11,7 @@ use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::state::ClusterState;
 use crate::task::state::TaskOutcome;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 
 /// The leader's decision that a server is absent or has returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,8 +36,8 @@ impl ClusterState {
             && group.is_some_and(|it| it.counted_members().next().is_some())
         {
             return Err(CommandRejection::InvalidState(format!(
-                "{name} is in service, and all its servers would change their port at once. Replace its document, or use: \
-                 baton group set"
+                "{name} is in service, and all its servers would change their port at once. \
+                 Replace its document, or use: baton group set"
             )));
         }
         self.check_server_rights(name, added)?;

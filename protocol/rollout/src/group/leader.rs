@@ -13,8 +13,7 @@ use crate::health::report::ServiceCondition;
 use crate::log::command::CatchUp;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_document::policy::absence::ABSENT_AFTER_MIN;
 use baton_traffic::balancer::reading::InstanceTraffic;
 

@@ -9,8 +9,7 @@ use baton_base::codec;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, Permission, SignedCredential, Signer};
-use baton_mesh::trust::key;
-use baton_mesh::trust::key::{Signature, SignaturePurpose};
+use baton_mesh::trust::key::{self, Signature, SignaturePurpose};
 
 /// An operator's signed statement that one server may read the logs of one group. It names the
 /// reader, so the servers that it is shown to cannot use it.
@@ -54,7 +53,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether `holder` has a pass from a key that may manage `group`, and not only read its logs.
+    /// Returns whether `holder` has a pass from a key that may manage `group`, and not only read
+    /// its logs.
     pub fn may_manage_with(
         &self,
         now: UnixTime,
@@ -88,8 +88,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::log::command::ClusterCommand;
-    use crate::tests::test_signer;
-    use crate::tests::{TestCluster, key, node};
+    use crate::tests::{TestCluster, key, node, test_signer};
     use baton_mesh::trust::credential::{Rights, Scope};
     use baton_mesh::trust::key::SecretKey;
 

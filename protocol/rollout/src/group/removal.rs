@@ -46,7 +46,8 @@ impl ClusterState {
     fn remove_group(&mut self, name: &GroupName) -> Result<Vec<ClusterEvent>, CommandRejection> {
         if let Some(task) = self.task_permit(name).and_then(|permit| permit.task()) {
             let text = format!(
-                "the task {} of {name} is running: wait for its end (baton rollout show -g {name} --wait)",
+                "the task {} of {name} is running: wait for its end (baton rollout show -g \
+                 {name} --wait)",
                 task.name
             );
             return Err(CommandRejection::InvalidState(text));

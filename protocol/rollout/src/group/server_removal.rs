@@ -12,8 +12,7 @@ use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::permit::state::Permit;
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_document::definition::GroupDefinition;
 
 impl Group {

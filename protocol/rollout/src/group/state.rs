@@ -12,8 +12,7 @@ use crate::rollout::state::{Rollout, RolloutDirection, RolloutPhase};
 use crate::settings::state::ReplicatedSettings;
 use baton_base::codec::Field;
 use baton_base::id::{Generation, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::slot::Slot;
 use baton_document::policy::{KEEP_DEFAULT, Policy, ZonePolicy};
 use baton_spec::task::TaskTime;
@@ -67,8 +66,8 @@ pub struct Group {
     /// Release that was last seeded for the group while it had no service.
     #[serde(with = "Field::<7>")]
     pub seeded_release: Option<ReleaseId>,
-    /// Plain releases that were seeded ahead of their rollouts, oldest first. Each was newer than all
-    /// that the group had completed, and stays so until it is completed or removed.
+    /// Plain releases that were seeded ahead of their rollouts, oldest first. Each was newer than
+    /// all that the group had completed, and stays so until it is completed or removed.
     #[serde(with = "Field::<8>")]
     pub seeded_ahead: Vec<ReleaseId>,
 }
@@ -92,7 +91,8 @@ pub struct GroupMember {
     #[serde(rename = "outdated")]
     pub outdated_settings: Option<String>,
     /// Whether the member runs an activation command (rule Activation of `docs/safety.md`). The
-    /// program that this command reloads serves without baton, so the member counts from its join on.
+    /// program that this command reloads serves without baton, so the member counts from its join
+    /// on.
     #[serde(with = "Field::<7>")]
     pub has_activation: bool,
 }
@@ -262,7 +262,8 @@ impl Group {
         last_change.previous.filter(|_| !last_change.is_rolling_back() && !has_returned)
     }
 
-    /// If the last rollout was a rollback and was aborted, returns the release that it was to reach.
+    /// If the last rollout was a rollback and was aborted, returns the release that it was to
+    /// reach.
     fn aborted_rollback_target(&self) -> Option<ReleaseId> {
         let (last, earlier_rollouts) = self.rollouts.split_last()?;
         let first_position =

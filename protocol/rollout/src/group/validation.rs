@@ -55,7 +55,8 @@ impl ClusterState {
                 && !group.members.is_empty(),
             || {
                 format!(
-                    "the servers of {name} are prepared for its kind. Create another group on another port, deploy there, and give it the domain, which moves in one step"
+                    "the servers of {name} are prepared for its kind. Create another group on \
+                     another port, deploy there, and give it the domain, which moves in one step"
                 )
             },
         )?;
@@ -83,7 +84,8 @@ impl ClusterState {
         let is_fixed = !group.rollouts.is_empty() || new.activation.directory.is_none();
         match old_directory.filter(|_| is_moved && is_fixed) {
             Some(directory) => Err(CommandRejection::InvalidState(format!(
-                "the servers of {name} show its release in {directory}. For another directory or none, create another group"
+                "the servers of {name} show its release in {directory}. For another directory or \
+                 none, create another group"
             ))),
             None => Ok(()),
         }
@@ -141,7 +143,8 @@ impl ClusterState {
             });
             reject_if(current_owner.stable.is_some() && !has_serving_server, || {
                 format!(
-                    "{ownership_text}, and {name} has no release for its users. Create {name} without the domain, deploy to it, and then add the domain"
+                    "{ownership_text}, and {name} has no release for its users. Create {name} \
+                     without the domain, deploy to it, and then add the domain"
                 )
             })?;
             (owner_definition.domains.unwrap_or_default().check_move(domains, &ownership_text))
@@ -195,7 +198,8 @@ impl ClusterState {
                 && has_two_ports,
             || {
                 format!(
-                    "only its balancer leads the users of {name} to the slot in use. First: baton group set {name} --second-port none"
+                    "only its balancer leads the users of {name} to the slot in use. First: \
+                     baton group set {name} --second-port none"
                 )
             },
         )?;
@@ -228,7 +232,8 @@ impl ClusterState {
         let has_new_port = old.layout.port != new.layout.port || new.layout.second_port.is_some();
         match group.shared_watchers().find(|node| has_new_port && !new.balancers.contains(node)) {
             Some(node) => Err(CommandRejection::InvalidState(format!(
-                "the balancer on {0} follows a new port only while the group names it: baton group create {name} --balancer {0}",
+                "the balancer on {0} follows a new port only while the group names it: baton \
+                 group create {name} --balancer {0}",
                 self.node_name(node)
             ))),
             None => Ok(()),

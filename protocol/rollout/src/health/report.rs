@@ -11,11 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::state::CrashReport;
 use crate::gate::state::GateReadings;
 use crate::group::state::Group;
-use crate::legacy_text;
-use crate::legacy_text::describe_left_open;
+use crate::legacy_text::{self, describe_left_open};
 use crate::worker::state::WorkerLimitsByGroup;
-use baton_base::codec;
-use baton_base::codec::Field;
+use baton_base::codec::{self, Field};
 use baton_base::id::{
     GroupName, Incarnation, NodeId, PermitId, ReleaseId, RevisionId, RolloutId, Round, VoterId,
 };

@@ -10,8 +10,7 @@ use super::state::{JobCommand, OpenRun, RunId, RunReport};
 use crate::permit::timing::{ECHO_TIMEOUT, REPEAT_INTERVAL};
 use crate::task::state::TaskOutcome;
 use baton_base::id::{Nonce, ReleaseId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Action of the runtime for a run of a job. The runtime answers with the result.

@@ -18,8 +18,7 @@ use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::limits::JOB_STOP_TIMEOUT;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, UnixTime};
 
 /// How long a server has to begin its run before the run is assigned to the next server.
@@ -170,15 +169,16 @@ impl JobScheduler {
                 "the previous run had not ended".to_owned()
             }
             Some(run) => format!(
-                "the previous run may go on until its timeout of {:?}, on {server}, which does not answer. If that server is gone \
-                 for good: baton server remove {server}",
+                "the previous run may go on until its timeout of {:?}, on {server}, which does \
+                 not answer. If that server is gone for good: baton server remove {server}",
                 run.timeout,
                 server = poll.cluster.node_name(run.node),
             ),
             None => match poll.choose_server(release, None) {
                 Some(node) => return Some(RunDecision::Assign(node)),
                 None => format!(
-                    "no server of {} could run it: each was silent, in maintenance, stopped, or without the release {}",
+                    "no server of {} could run it: each was silent, in maintenance, stopped, or \
+                     without the release {}",
                     poll.name,
                     poll.cluster.version_of(release)
                 ),

@@ -17,8 +17,7 @@ use crate::settings::consistency::ConsistencyReport;
 use crate::settings::state::Consistency;
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, Scope};
 use baton_traffic::balancer::state::BalancerCommand;
@@ -165,8 +164,8 @@ impl Member {
     ) -> Result<(), CommandRejection> {
         let (group, scope, option_name) = match command {
             ClusterCommand::JoinGroup { group, .. } => (group, &self.rights.groups, "group"),
-            // Behind an external balancer, each local one serves only its own server, so the right to
-            // join the group is enough.
+            // Behind an external balancer, each local one serves only its own server, so the right
+            // to join the group is enough.
             ClusterCommand::WatchBalancer { group, on: true, .. }
                 if cluster.groups.get(group).is_some_and(|it| it.external_balancer().is_some()) =>
             {
@@ -309,8 +308,7 @@ mod tests {
     use crate::log::command::RolloutOperation;
     use crate::log::signed_command::{CommandAuthor, SignedCommand};
     use crate::permit::state::PermitKind;
-    use crate::tests::test_signer;
-    use crate::tests::{TestCluster, key, node};
+    use crate::tests::{TestCluster, key, node, test_signer};
     use baton_base::id::{LogIndex, MeshId};
     use baton_document::policy::PolicyChange;
     use baton_mesh::trust::credential::{Rights, Scope, SignedCredential, Signer};

@@ -25,9 +25,7 @@ use crate::rollout::rollback::RollbackLimitsCommand;
 use crate::rollout::state::{HoldReason, RolloutDirection, RolloutObservations};
 use crate::settings::command::SettingsCommand;
 use crate::task::state::TaskOutcome;
-use baton_base::codec;
-use baton_base::codec::Field;
-use baton_base::codec::Variant;
+use baton_base::codec::{self, Field, Variant};
 use baton_base::id::{
     BootId, Generation, GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, MeshId, MeshName,
     NodeId, NodeName, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, TaskName, ZoneName,

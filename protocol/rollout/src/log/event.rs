@@ -41,8 +41,9 @@ pub enum CommandRejection {
     Malformed(String),
     /// Command or release that not every member may be able to read.
     #[error(
-        "this needs level {needed}, and the mesh is at level {current}, at which its servers may run an older baton. For the \
-         servers that need the upgrade, and for the order that raises the level: baton level"
+        "this needs level {needed}, and the mesh is at level {current}, at which its servers may \
+         run an older baton. For the servers that need the upgrade, and for the order that raises \
+         the level: baton level"
     )]
     NeedsLevel {
         /// Lowest level that can read it.
@@ -56,8 +57,8 @@ pub enum CommandRejection {
     Untrusted(String),
     /// The credential is older than the known one for the same key, or the mesh has too many keys.
     #[error(
-        "the key was not added or changed: the mesh knows a newer state of it, or has its maximum of {CREDENTIALS_MAX} \
-         keys; see baton credential list"
+        "the key was not added or changed: the mesh knows a newer state of it, or has its \
+         maximum of {CREDENTIALS_MAX} keys; see baton credential list"
     )]
     Credential,
     #[error("the join token has expired; issue a new one with `baton token`")]
@@ -65,12 +66,13 @@ pub enum CommandRejection {
     #[error("the join token was withdrawn; make a new one with `baton token`")]
     TokenWithdrawn,
     #[error(
-        "the join token has been used {0} times, which is all that it allows; issue a new one with `baton token`"
+        "the join token has been used {0} times, which is all that it allows; issue a new one \
+         with `baton token`"
     )]
     TokenUsedUp(u32),
     #[error(
-        "another node is called {0}: choose another `name` for this one; if that node is dead and this one \
-         takes its place, say so on a server of the mesh: baton nodes replace {0}"
+        "another node is called {0}: choose another `name` for this one; if that node is dead \
+         and this one takes its place, say so on a server of the mesh: baton nodes replace {0}"
     )]
     NameTaken(String),
     /// Value over its limit.
@@ -84,9 +86,9 @@ pub enum CommandRejection {
     /// An operator command came from a server without an operator key. The text is the CLI option
     /// that gives a key the missing right.
     #[error(
-        "this server has no key that may give this order; give the order on a server that has one, or make a key where the \
-         mesh was founded (baton credential new NAME {0}) and store it here (baton credential use). If that server is lost: \
-         baton recover"
+        "this server has no key that may give this order; give the order on a server that has \
+         one, or make a key where the mesh was founded (baton credential new NAME {0}) and store \
+         it here (baton credential use). If that server is lost: baton recover"
     )]
     NoOperator(String),
     /// The release may be deployed only once, and has already had a rollout.
@@ -94,8 +96,8 @@ pub enum CommandRejection {
     AlreadyDeployed(Version),
     /// Group in which a server may not take part.
     #[error(
-        "the join token of {server} does not allow that; to allow it, on a server that may give orders: baton nodes allow \
-         {server} {option}"
+        "the join token of {server} does not allow that; to allow it, on a server that may give \
+         orders: baton nodes allow {server} {option}"
     )]
     GroupNotAllowed {
         server: NodeName,
@@ -104,15 +106,16 @@ pub enum CommandRejection {
     },
     /// The group was removed, but a server's configuration still names it.
     #[error(
-        "the group {0} was removed: delete [groups.{0}] from this server's node.toml, and run: baton config reload. To create the group anew: \
-         baton group set {0}"
+        "the group {0} was removed: delete [groups.{0}] from this server's node.toml, and run: \
+         baton config reload. To create the group anew: baton group set {0}"
     )]
     GroupRemoved(GroupName),
     /// The key that signed the command lacks the required right.
     #[error(
-        "the key {key} of this server may sign {rights}, and not this order; where the mesh was founded, make a key with \
-         the old rights and the new one (baton credential new NAME {option} ...), and store it here in place of {key}: \
-         baton credential use. If the founding server is lost: baton recover"
+        "the key {key} of this server may sign {rights}, and not this order; where the mesh was \
+         founded, make a key with the old rights and the new one (baton credential new NAME \
+         {option} ...), and store it here in place of {key}: baton credential use. If the \
+         founding server is lost: baton recover"
     )]
     MissingRight {
         key: KeyName,
@@ -121,18 +124,19 @@ pub enum CommandRejection {
         option: String,
     },
     #[error(
-        "the key {0}, which signed the order, was revoked; give the order on another server, or store a new key here: \
-         baton credential use"
+        "the key {0}, which signed the order, was revoked; give the order on another server, or \
+         store a new key here: baton credential use"
     )]
     RevokedOperator(KeyName),
     #[error(
-        "the key {0}, which signed the order, has expired; make a new one where the mesh was founded \
-         (baton credential new NAME), and store it here: baton credential use"
+        "the key {0}, which signed the order, has expired; make a new one where the mesh was \
+         founded (baton credential new NAME), and store it here: baton credential use"
     )]
     ExpiredOperator(KeyName),
     /// The operator command is a duplicate of a rejected one, or so old that it may be a replay.
     #[error(
-        "the order is a copy, or was given too long ago; see baton status, and give it again if it was not carried out"
+        "the order is a copy, or was given too long ago; see baton status, and give it again if \
+         it was not carried out"
     )]
     PossibleReplay,
     /// Name or id of something that does not exist.
@@ -166,13 +170,14 @@ pub enum CommandRejection {
     NoHealthReports,
     /// Rollout that conflicts with another one under way.
     #[error(
-        "rollout {rollout} of {group} is under way: wait for it (baton rollout status -g {group} --wait), or stop \
-         it (baton rollout abort -g {group})"
+        "rollout {rollout} of {group} is under way: wait for it (baton rollout status -g {group} \
+         --wait), or stop it (baton rollout abort -g {group})"
     )]
     Conflict { rollout: RolloutId, group: GroupName },
     /// New release in a freeze window.
     #[error(
-        "{group} takes no new release in its freeze window {window}. Wait for its end, or on a server: baton deploy --ignore-freeze"
+        "{group} takes no new release in its freeze window {window}. Wait for its end, or on a \
+         server: baton deploy --ignore-freeze"
     )]
     Frozen {
         group: GroupName,
@@ -198,7 +203,8 @@ pub enum CommandRejection {
     VotersAway(u32),
     /// The group has changed since the decision or command was made.
     #[error(
-        "somebody changed the group at the same time (generation {0}); check baton status and repeat"
+        "somebody changed the group at the same time (generation {0}); check baton status and \
+         repeat"
     )]
     Stale(Generation),
     /// The grant was decided before a permit closed without proof. The former holder may be

@@ -39,7 +39,8 @@ impl ClusterState {
         (self.mesh.is_some() && !self.awaits_new_log(), self.migrated_term, self.applied_index)
     }
 
-    /// Returns the member that founded the mesh, unless it has left. Only its grant expires at time 0.
+    /// Returns the member that founded the mesh, unless it has left. Only its grant expires at time
+    /// 0.
     pub fn founder(&self) -> Option<NodeId> {
         let mut certificates = self.members.values().map(|member| &member.certificate);
         let founder =

@@ -7,8 +7,7 @@ use super::signed_command::VerifiedCommand;
 use crate::rollout::state::RolloutPhase;
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, KeyName, RolloutId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, Permission};
 
@@ -25,7 +24,8 @@ pub struct RolloutOperationRequest<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRejection {
     #[error(
-        "the key {key} lacks the right \"{permission}\" in {group}. To make a key that has it: baton key new NAME --service SERVICE --deploy {group}{}",
+        "the key {key} lacks the right \"{permission}\" in {group}. To make a key that has it: \
+         baton key new NAME --service SERVICE --deploy {group}{}",
         option_for(*.permission)
     )]
     MissingPermission { key: KeyName, permission: Permission, group: GroupName },
@@ -37,7 +37,8 @@ pub enum KeyRejection {
     OtherOwner(KeyName, RolloutId),
     /// An admin has paused the rollout.
     #[error(
-        "a person has paused rollout {0}, so only a person who manages the group can go on with it or end it"
+        "a person has paused rollout {0}, so only a person who manages the group can go on with \
+         it or end it"
     )]
     PausedByAdmin(RolloutId),
     /// Aborting a rollback would leave servers on the release that they must leave.
@@ -45,7 +46,8 @@ pub enum KeyRejection {
     RollingBack(RolloutId),
     /// The promotion would skip something other than an approval.
     #[error(
-        "rollout {0} awaits no approval, and a key passes nothing else. To see what it waits for: baton rollout show -g {1}"
+        "rollout {0} awaits no approval, and a key passes nothing else. To see what it waits \
+         for: baton rollout show -g {1}"
     )]
     NotAwaitingApproval(RolloutId, GroupName),
 }

@@ -5,13 +5,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::command::ClusterCommand;
-use baton_base::codec;
-use baton_base::codec::{DecodeError, InnerFrame};
+use baton_base::codec::{self, DecodeError, InnerFrame};
 use baton_base::id::{LogIndex, MeshId, NodeId};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, CredentialError, SignedCredential, Signer};
-use baton_mesh::trust::key;
-use baton_mesh::trust::key::{BadSignature, SecretKey, Signature, SignaturePurpose};
+use baton_mesh::trust::key::{self, BadSignature, SecretKey, Signature, SignaturePurpose};
 
 /// Keys with which a node signs its commands.
 #[derive(Clone, Copy, Debug)]

@@ -12,11 +12,10 @@ use crate::log::command::{CloseProof, ClusterCommand};
 use crate::permit::agent::{HolderOutput, PermitHandshake};
 use crate::permit::state::PermitPhase;
 use crate::permit::timing::REPEAT_INTERVAL;
-use baton_base::failpoint::Failpoint;
+use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, Incarnation, Nonce, PermitId};
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_base::{failpoint, mutant};
 
 /// Whether maintenance lets the balancers use a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

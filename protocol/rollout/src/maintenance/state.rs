@@ -84,8 +84,8 @@ impl Maintenance {
                 format!("in maintenance for {person} ({work}); if the work is over: {end_command}")
             }
             WorkState::Failed { reason } => format!(
-                "out of service, as the maintenance by {person} failed: {work}: {reason}; mend it, then: \
-                 {end_command}"
+                "out of service, as the maintenance by {person} failed: {work}: {reason}; mend \
+                 it, then: {end_command}"
             ),
             WorkState::Succeeded => {
                 format!(

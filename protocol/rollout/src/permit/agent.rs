@@ -15,11 +15,10 @@ use super::state::PermitPhase;
 use super::timing::{BEGIN_TIMEOUT, ECHO_TIMEOUT, REJECTION_BACKOFF, REPEAT_INTERVAL};
 use crate::log::command::{CloseProof, ClusterCommand};
 use baton_base::backoff::Backoff;
-use baton_base::failpoint::Failpoint;
+use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{Incarnation, Nonce, PermitId};
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_base::{failpoint, mutant};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HolderOutput {

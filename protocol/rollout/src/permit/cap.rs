@@ -22,8 +22,7 @@ use crate::rollout::rollback::RollbackRule;
 use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_document::policy::cap::{Cap, CapError};
 
 /// The rule that decides whether one more member of a group may go out of service.

@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::maintenance::state::Maintenance;
 use crate::task::state::TaskRun;
 use baton_base::id::{GroupName, Incarnation, NodeId, Nonce, PermitId, ReleaseId, RolloutId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 
 /// Returns whether the cap has room for `node` beside the members in `out_of_service`: |out ∪
 /// {node}| <= limit.

@@ -9,8 +9,7 @@ use crate::group::state::Group;
 use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ZoneName};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_document::policy::ZonePolicy;
 
 impl ClusterState {

@@ -11,8 +11,7 @@ use baton_base::limits::RELEASES_PER_SERVICE;
 use baton_base::time::UnixTime;
 use baton_mesh::signed_header::SignedHeader;
 use baton_release::header::Header;
-use baton_release::trust::release;
-use baton_release::trust::release::{ReleaseError, TrustedRelease};
+use baton_release::trust::release::{self, ReleaseError, TrustedRelease};
 
 impl ClusterState {
     /// Returns the release of `service` with this version.

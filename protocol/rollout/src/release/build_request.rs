@@ -10,10 +10,8 @@ use baton_base::codec;
 use baton_base::id::{GroupName, KeyName, NodeId};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, Permission, SignedCredential, Signer};
-use baton_mesh::trust::key;
-use baton_mesh::trust::key::{Signature, SignaturePurpose};
-use baton_release::trust::release;
-use baton_release::trust::release::ReleaseError;
+use baton_mesh::trust::key::{self, Signature, SignaturePurpose};
+use baton_release::trust::release::{self, ReleaseError};
 
 /// How long a signed request stays valid, and so could be replayed by a server that forwarded it.
 /// It is long because the clock of a CI runner may be hours off.
@@ -155,10 +153,8 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::log::command::ClusterCommand;
-    use crate::tests::test_signer;
-    use crate::tests::{TestCluster, key, node};
-    use baton_mesh::trust::credential::Rights;
-    use baton_mesh::trust::credential::Scope;
+    use crate::tests::{TestCluster, key, node, test_signer};
+    use baton_mesh::trust::credential::{Rights, Scope};
 
     #[test]
     fn build_needs_a_valid_key_with_permission_and_a_matching_signature() {

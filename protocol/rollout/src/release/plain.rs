@@ -21,9 +21,9 @@ impl ClusterState {
             && group.completed.iter().copied().chain(active_release).all(|it| self.is_plain(it))
     }
 
-    /// Returns the release that every reachable server must have, with room for it in its directory,
-    /// before the first one switches. Such releases may be as large as the disks. A rollback waits
-    /// for nobody.
+    /// Returns the release that every reachable server must have, with room for it in its
+    /// directory, before the first one switches. Such releases may be as large as the disks. A
+    /// rollback waits for nobody.
     pub fn release_needing_room(&self, group: &Group) -> Option<ReleaseId> {
         let release = group.active_rollout().filter(|it| !it.is_rolling_back())?.release;
         let is_artifact = self.is_plain(release) || group.has_activation();

@@ -9,8 +9,7 @@ use crate::permit::state::Permit;
 use crate::state::ClusterState;
 use crate::task::state::TaskOutcome;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId, RolloutId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_problem::fix::{Explanation, Fix, explain};
 

@@ -117,7 +117,8 @@ impl ClusterState {
                 format!("Give the group a second one: baton group set {name} --second-port PORT")
             }
             _ => format!(
-                "In its /etc/baton/node.toml, give [groups.{name}] a second_port and no socket, and run there: baton config reload"
+                "In its /etc/baton/node.toml, give [groups.{name}] a second_port and no socket, \
+                 and run there: baton config reload"
             ),
         };
         Some(format!("blue-green needs two ports on each server, and {node} has one. {remedy}"))

@@ -79,8 +79,8 @@ impl Group {
             return Ok(());
         }
         Err(CommandRejection::Policy(format!(
-            "a canary has {share} % of the users, and these stages would give it more. First complete its rollout, or \
-             deploy the previous release again"
+            "a canary has {share} % of the users, and these stages would give it more. First \
+             complete its rollout, or deploy the previous release again"
         )))
     }
 

@@ -13,8 +13,7 @@ use crate::state::ClusterState;
 use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId, ServiceName};
 use baton_base::level::Level;
 use baton_base::limits::ROLLOUT_HISTORY;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 
 /// A request to restart a group, or one of its members.
@@ -280,7 +279,8 @@ impl ClusterState {
             && !self.allows_plain_release(group)
         {
             return Err(CommandRejection::Policy(format!(
-                "{} has no baton.toml, and {} runs a service. Deploy it to a group with only a --directory",
+                "{} has no baton.toml, and {} runs a service. Deploy it to a group with only a \
+                 --directory",
                 header.version, new_rollout.group
             )));
         }
@@ -343,8 +343,8 @@ impl ClusterState {
         release_service: &ServiceName,
     ) -> CommandRejection {
         CommandRejection::NotForward(format!(
-            "{name} runs another service than {release_service}: {service}. If {release_service} is to replace it: baton group \
-             set {name} --service {release_service}"
+            "{name} runs another service than {release_service}: {service}. If {release_service} \
+             is to replace it: baton group set {name} --service {release_service}"
         ))
     }
 }

@@ -6,8 +6,7 @@ use crate::log::command::NewRollout;
 use crate::log::event::ClusterEvent;
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_document::policy::RolloutStrategy;
 use baton_document::policy::cap::CapError;
 use baton_problem::fix::{Explanation, Fix, explain};
@@ -82,9 +81,11 @@ impl ClusterState {
             > group.present_members().count() - unreachable.len()
             && (unreachable.is_empty() || group.can_spare_one());
         (needs_consent && would_consent_help).then(|| {
-            let cause = unreachable.first().map(|node| format!("{} is silent, so ", self.node_name(*node)));
+            let cause =
+                unreachable.first().map(|node| format!("{} is silent, so ", self.node_name(*node)));
             let advice = explain(format!(
-                "{}{} is the last server that serves, and all requests would fail during its restart. To accept that for this deployment",
+                "{}{} is the last server that serves, and all requests would fail during its \
+                 restart. To accept that for this deployment",
                 cause.unwrap_or_default(),
                 self.node_name(*last_server)
             ));

@@ -6,8 +6,7 @@ use crate::group::state::Group;
 use crate::state::ClusterState;
 use crate::task::state::{RolloutTask, TaskOutcome};
 use baton_base::id::{LogIndex, ReleaseId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_guard::alarm::AlarmKind;
 use baton_spec::intended::IntendedResponses;
 

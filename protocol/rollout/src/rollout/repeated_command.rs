@@ -15,8 +15,7 @@ use crate::settings::command::{SettingsActivation, SettingsCommand};
 use crate::state::ClusterState;
 use crate::task::state::TaskOutcome;
 use baton_base::id::{GroupName, NodeId, RolloutId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_guard::record::GuardResult;
 

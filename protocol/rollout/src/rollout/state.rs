@@ -14,8 +14,7 @@ use crate::legacy_text::{AWAITS_APPROVAL, INCOMPLETE, SHARED_FAILURE, SHARED_PAG
 use crate::log::event::CommandRejection;
 use crate::settings::state::SettingsTransition;
 use crate::task::state::RolloutTask;
-use baton_base::codec::Field;
-use baton_base::codec::Variant;
+use baton_base::codec::{Field, Variant};
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
 use baton_base::time::UnixTime;
 use baton_guard::record::ErrorRecord;

@@ -98,7 +98,8 @@ impl ClusterState {
             group.generation = group.generation.next();
             let Some(rollout) = group.active_rollout_mut() else { continue };
             let text = format!(
-                "{error}. To go back: baton rollout rollback -g {name}; to stop here: baton rollout abort -g {name}"
+                "{error}. To go back: baton rollout rollback -g {name}; to stop here: baton \
+                 rollout abort -g {name}"
             );
             let fixes = vec![Fix::roll_back(&name), Fix::abort(&name)];
             rollout.pause(Explanation { text, fixes }, false);
@@ -167,8 +168,8 @@ fn resume(rollout: &mut Rollout) -> Result<(), CommandRejection> {
     if let Some(task) = rollout.tasks.iter().find(|it| back.is_none() && it.is_unsettled()) {
         let (name, group) = (&task.summary.name, &rollout.group);
         let text = format!(
-            "the task {name} is not settled: run it again (baton task again {name} -g {group}), or say that its work is \
-             done (baton task done {name} -g {group})"
+            "the task {name} is not settled: run it again (baton task again {name} -g {group}), \
+             or say that its work is done (baton task done {name} -g {group})"
         );
         return Err(CommandRejection::InvalidState(text));
     }

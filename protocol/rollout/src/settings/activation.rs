@@ -14,8 +14,7 @@ use crate::log::signed_command::VerifiedCommand;
 use crate::rollout::state::{Rollout, RolloutDirection};
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId, RevisionId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_guard::Deployment;
 
 /// Revisions with which the processes of one server start.
@@ -262,7 +261,8 @@ impl ClusterState {
         if group.runs_several_releases() && group.active_rollout().is_none_or(|it| !it.is_catch_up)
         {
             return Err(CommandRejection::InvalidState(format!(
-                "{name} runs more than one release. Add --no-restart, and deploy one of them everywhere"
+                "{name} runs more than one release. Add --no-restart, and deploy one of them \
+                 everywhere"
             )));
         }
         let new_rollout = NewRollout {

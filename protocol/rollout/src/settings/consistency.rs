@@ -9,8 +9,7 @@ use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_base::limits::REASON_BYTES_MAX;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::text::shorten;
 
 /// A consistency result for a new server. It comes from the server itself, from the leader, or from
@@ -44,7 +43,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Whether `node` is a new server whose pages must do as well as those of the servers in service.
+    /// Whether `node` is a new server whose pages must do as well as those of the servers in
+    /// service.
     pub fn is_joining(&self, group: &Group, node: NodeId) -> bool {
         group.members.get(&node).is_some_and(|member| member.state == MemberState::New)
             && group.stable.is_some()

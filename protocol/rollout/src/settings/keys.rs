@@ -12,13 +12,12 @@ use serde::{Deserialize, Serialize};
 use super::state::{KeyCopies, ReplicatedSettings, Revision};
 use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::state::ClusterState;
+use baton_base::codec;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, MeshId, NodeId};
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::secret::Secret;
-use baton_base::{codec, mutant};
-use baton_mesh::trust::key;
-use baton_mesh::trust::key::{SecretKey, Signature, SignaturePurpose};
+use baton_mesh::trust::key::{self, SecretKey, Signature, SignaturePurpose};
 use baton_mesh::trust::sealing::{OVERHEAD_BYTES, SealedBox};
 
 /// Maximum number of key copies in one command. The rest follow in the next.
@@ -250,8 +249,9 @@ impl ClusterState {
                     }
                 };
                 Err(CommandRejection::InvalidState(format!(
-                    "no order or token has named {name} for {}, and only such servers get its secrets. To admit one: baton server allow \
-                     {first_name} --group {name}{alternative}",
+                    "no order or token has named {name} for {}, and only such servers get its \
+                     secrets. To admit one: baton server allow {first_name} --group \
+                     {name}{alternative}",
                     denied_names.join(", ")
                 )))
             }

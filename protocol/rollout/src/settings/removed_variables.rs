@@ -1,5 +1,6 @@
 //! The variables of removed groups. No command shows a value, so the mesh may have the only copy of
-//! a secret. They stay encrypted in the log, until an undo in a new group of the same name takes them.
+//! a secret. They stay encrypted in the log, until an undo in a new group of the same name takes
+//! them.
 
 use std::sync::Arc;
 
@@ -65,8 +66,9 @@ impl ClusterState {
             // One reader is enough, because it passes the key on.
             if copies.servers.is_empty() && !readers.is_empty() {
                 return Err(CommandRejection::InvalidState(format!(
-                    "no server of {name} was in the removed group, so only the recovery key can read its variables: \
-                     baton export FILE, and then baton env import -g {name} --archive FILE"
+                    "no server of {name} was in the removed group, so only the recovery key can \
+                     read its variables: baton export FILE, and then baton env import -g {name} \
+                     --archive FILE"
                 )));
             }
         }

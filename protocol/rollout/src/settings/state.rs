@@ -6,15 +6,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::worker::state::SingletonLease;
-use baton_base::codec::Field;
-use baton_base::codec::Variant;
+use baton_base::codec::{Field, Variant};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{KeyId, LogIndex, NodeId, RevisionId};
 use baton_base::time::UnixTime;
 use baton_document::definition::GroupDefinition;
 use baton_mesh::trust::sealing::SealedBox;
-use baton_traffic::site::snippets::SNIPPETS_NOUN;
-use baton_traffic::site::snippets::SnippetTarget;
+use baton_traffic::site::snippets::{SNIPPETS_NOUN, SnippetTarget};
 
 /// Bookkeeping about the changes to a group's document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,7 @@ use crate::permit::agent::{HolderOutput, PermitHandshake};
 use crate::permit::state::PermitPhase;
 use crate::permit::timing::REPEAT_INTERVAL;
 use baton_base::id::{Incarnation, Nonce, PermitId};
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Open permit for a task, as its holder sees it.

@@ -16,8 +16,7 @@ use crate::rollout::state::{Rollout, RolloutPhase};
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, TaskName};
 use baton_base::level::Level;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_problem::fix::{Fix, explain};
 use baton_spec::task::{TaskSummary, TaskTime};
 
@@ -282,8 +281,7 @@ mod tests {
     use super::*;
     use crate::log::command::{CloseProof, ClusterCommand, RolloutOperation};
     use crate::tests::tasks::{with_task, with_task_on};
-    use crate::tests::test_signer;
-    use crate::tests::{TestCluster, node};
+    use crate::tests::{TestCluster, node, test_signer};
 
     fn failed() -> TaskOutcome {
         TaskOutcome::Failed { reason: "exit code 1".to_owned() }

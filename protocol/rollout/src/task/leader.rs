@@ -6,8 +6,7 @@ use crate::permit::cap::CapRule;
 use crate::permit::state::has_room;
 use crate::rollout::leader::RolloutEvaluation;
 use baton_base::id::NodeId;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_problem::fix::{Explanation, Fix, explain};
 use baton_spec::task::TaskTime;
 

@@ -21,11 +21,9 @@ use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
 
 /// Returns the encoded commands about crashes, errors and rollbacks.
 fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
-    use crate::health::state::CrashReport;
-    use crate::health::state::HealthRecord;
+    use crate::health::state::{CrashReport, HealthRecord};
     use crate::rollout::rollback::RollbackLimitsCommand;
-    use crate::rollout::state::RollbackLimits;
-    use crate::rollout::state::RolloutObservations;
+    use crate::rollout::state::{RollbackLimits, RolloutObservations};
     use baton_guard::alarm::AlarmKind;
     use baton_guard::record::{ErrorRecord, GuardResult};
     use baton_guard::request_counts::RequestCount;

@@ -1,17 +1,11 @@
 //! Test fixture: the steps of a server's maintenance.
 
 use super::{TestCluster, node};
-use crate::log::command::CloseProof;
-use crate::log::command::ClusterCommand;
-use crate::log::command::MaintenanceGrant;
-use crate::log::event::ClusterEvent;
-use crate::log::event::CommandRejection;
+use crate::log::command::{CloseProof, ClusterCommand, MaintenanceGrant};
+use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::maintenance::state::WorkState;
-use baton_base::id::Incarnation;
-use baton_base::id::MaintenanceId;
-use baton_base::id::VoterId;
-use baton_mesh::consensus::CommittedEntry;
-use baton_mesh::consensus::VoterSet;
+use baton_base::id::{Incarnation, MaintenanceId, VoterId};
+use baton_mesh::consensus::{CommittedEntry, VoterSet};
 
 impl TestCluster {
     /// Requests maintenance of `server`. Node 1 submits it, with the request number `request`.

@@ -9,8 +9,7 @@ use super::apply::LeaseChange;
 use crate::health::leader::status::GroupStatus;
 use crate::health::report::ServiceCondition;
 use baton_base::id::NodeId;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 
 /// Whereabouts of the workers with `once`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

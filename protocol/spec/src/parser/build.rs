@@ -212,8 +212,8 @@ fn parse_install(
             }))
         }
         _ => Err(SpecError::Build(
-            "write both the command and the files that it reads, as in install = [\"npm\", \"ci\"] and \
-             install_from = [\"package.json\", \"package-lock.json\"]",
+            "write both the command and the files that it reads, as in install = [\"npm\", \
+             \"ci\"] and install_from = [\"package.json\", \"package-lock.json\"]",
         )),
     }
 }

@@ -40,12 +40,14 @@ pub enum SpecError {
     NoCommand,
     /// A required section is missing.
     #[error(
-        "the section [{0}] is missing, and the service cannot be run without it. A minimal file:\n\n{MINIMAL_FILE}"
+        "the section [{0}] is missing, and the service cannot be run without it. A minimal \
+         file:\n\n{MINIMAL_FILE}"
     )]
     NoSection(&'static str),
     /// `[ready]` must have exactly one probe.
     #[error(
-        "ready: give exactly one of http, tcp, grpc and command, by which the service proves that it is ready"
+        "ready: give exactly one of http, tcp, grpc and command, by which the service proves \
+         that it is ready"
     )]
     NotExactlyOneProbe,
     #[error(transparent)]
@@ -58,7 +60,8 @@ pub enum SpecError {
     InvalidValue { key: &'static str, value: String, wanted: &'static str },
     /// The port in the address of a probe is not a valid number.
     #[error(
-        "{key}: the port \"{port}\" in {address} is not a number from 1 to 65535. For the group's port, write ${{port}}"
+        "{key}: the port \"{port}\" in {address} is not a number from 1 to 65535. For the \
+         group's port, write ${{port}}"
     )]
     Port {
         key: &'static str,
@@ -68,7 +71,8 @@ pub enum SpecError {
     },
     /// The stop signal does not exist.
     #[error(
-        "run.stop_signal: \"{0}\" is not a signal: write TERM, INT, QUIT, HUP, USR1, USR2, KILL, WINCH or a number from 1 to 64"
+        "run.stop_signal: \"{0}\" is not a signal: write TERM, INT, QUIT, HUP, USR1, USR2, KILL, \
+         WINCH or a number from 1 to 64"
     )]
     Signal(String),
     #[error("task {name}: {problem}")]
@@ -98,12 +102,14 @@ pub enum SpecError {
     Build(&'static str),
     /// `build.output` is not a path inside the repository.
     #[error(
-        "build.output: \"{0}\" is not a directory inside the repository, such as dist. To release all files, remove this line"
+        "build.output: \"{0}\" is not a directory inside the repository, such as dist. To \
+         release all files, remove this line"
     )]
     BuildOutput(String),
     /// A path in `include` is not inside the project.
     #[error(
-        "include: \"{0}\" is not a file or a directory inside the project, such as config/database.yml"
+        "include: \"{0}\" is not a file or a directory inside the project, such as \
+         config/database.yml"
     )]
     Include(String),
     /// A path in `assets` is not a directory inside the release.
@@ -127,7 +133,8 @@ pub enum SpecError {
     /// A key of `[container]` would grant privileges on the server, so only the server's
     /// `node.toml` may set it.
     #[error(
-        "container.{0}: each server decides this itself, in [groups.NAME.container] of its node.toml"
+        "container.{0}: each server decides this itself, in [groups.NAME.container] of its \
+         node.toml"
     )]
     ServerOnlySetting(&'static str),
     /// A `${name}` is malformed or has no value.

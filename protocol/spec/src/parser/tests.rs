@@ -301,8 +301,9 @@ fn unknown_key_gets_a_suggestion() {
     let message = parse_error(&MINIMAL.replace("tcp", "tpc"));
     assert_eq!(
         message,
-        "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, grpc, command, \
-             host, headers, status, socket, interval, timeout, deadline, pages, intended"
+        "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, \
+         grpc, command, host, headers, status, socket, interval, timeout, deadline, pages, \
+         intended"
     );
     assert!(parse_error(&format!("servcie = 'a'\n{MINIMAL}")).contains("\"service\""));
 }

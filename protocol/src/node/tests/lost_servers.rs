@@ -6,9 +6,8 @@ use super::attacks::{
     ATTACKER, FOUNDER, Host, MEMBER, Mesh, ROOT, TOMORROW, certificate, joining_node, key, node,
     operator,
 };
-use crate::node::SignedBatch;
 use crate::node::event::{Input, Operation, OperationError, OperationResponse};
-use crate::node::{Node, NodeConfig};
+use crate::node::{Node, NodeConfig, SignedBatch};
 use crate::wire::Message;
 use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, MeshId, NodeId, RequestId};

@@ -1,8 +1,8 @@
-//! Decides when a balancer binds its users by a cookie. While two releases serve, the cookie keeps a
-//! user who has seen the new release from returning to the old one.
+//! Decides when a balancer binds its users by a cookie. While two releases serve, the cookie keeps
+//! a user who has seen the new release from returning to the old one.
 //!
-//! A balancer binds a user to a server, or to a fixed order of the servers. A rollout only takes old
-//! instances out and adds new ones, so such a user only moves forward.
+//! A balancer binds a user to a server, or to a fixed order of the servers. A rollout only takes
+//! old instances out and adds new ones, so such a user only moves forward.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +32,8 @@ pub fn two_releases_serve(instances: impl IntoIterator<Item = ServingInstance>) 
         || instances.iter().any(|it| it.is_canary())
 }
 
-/// Returns the instances whose users need no cookie, for a balancer that puts instances into service
-/// by itself, as HAProxy does.
+/// Returns the instances whose users need no cookie, for a balancer that puts instances into
+/// service by itself, as HAProxy does.
 ///
 /// An instance that does not serve is never among them. It may start to serve another release at
 /// any moment, and must bind its users from its first response on.

@@ -86,12 +86,14 @@ impl FromStr for IpNetwork {
                         && network.addr().is_unspecified() =>
             {
                 Err(format!(
-                    "with {text}, any client could claim another address. Name the network from which the balancer connects"
+                    "with {text}, any client could claim another address. Name the network from \
+                     which the balancer connects"
                 ))
             }
             Some(network) => Ok(Self(network.trunc())),
             None => Err(format!(
-                "{:?} is no IP address, and no network such as 10.0.0.0/16. Name those from which the balancer connects",
+                "{:?} is no IP address, and no network such as 10.0.0.0/16. Name those from \
+                 which the balancer connects",
                 text::shorten(text, 60)
             )),
         }

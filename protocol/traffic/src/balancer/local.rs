@@ -1,5 +1,5 @@
-//! What a node knows of the balancer on its own machine. Its agent passes that on to the leader, and
-//! does not look inside.
+//! What a node knows of the balancer on its own machine. Its agent passes that on to the leader,
+//! and does not look inside.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -52,7 +52,8 @@ impl FromStr for Domain {
             return Ok(Self(text.to_owned()));
         }
         Err(format!(
-            "{:?} is no domain. Write a name such as shop.example, of up to {DOMAIN_BYTES_MAX} letters, digits, dashes and dots, without a port, a path or a *",
+            "{:?} is no domain. Write a name such as shop.example, of up to {DOMAIN_BYTES_MAX} \
+             letters, digits, dashes and dots, without a port, a path or a *",
             text::shorten(text, 60)
         ))
     }

@@ -68,7 +68,8 @@ impl ConfigSnippets {
     pub fn check(&self) -> Result<(), String> {
         if let Some(path) = self.0.keys().find(|path| SnippetTarget::parse_path(path).is_none()) {
             return Err(format!(
-                "{:?} has no place. The files are domain/NAME for the balancers, site/NAME for the servers of a site, and php.conf. A NAME has letters, digits and . _ - @ +",
+                "{:?} has no place. The files are domain/NAME for the balancers, site/NAME for \
+                 the servers of a site, and php.conf. A NAME has letters, digits and . _ - @ +",
                 baton_base::text::shorten(path, FILE_NAME_BYTES_MAX)
             ));
         }
@@ -78,7 +79,8 @@ impl ConfigSnippets {
         let bytes: usize = self.0.values().map(|text| text.0.len()).sum();
         if self.0.len() > SNIPPET_FILES_MAX || bytes > SNIPPETS_BYTES_MAX {
             return Err(format!(
-                "a group has up to {SNIPPET_FILES_MAX} such files, with {SNIPPETS_BYTES_MAX} bytes together"
+                "a group has up to {SNIPPET_FILES_MAX} such files, with {SNIPPETS_BYTES_MAX} \
+                 bytes together"
             ));
         }
         Ok(())

@@ -14,8 +14,8 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Returns the paths of `faults`, but only if all are broken pages, a failure that other servers
-    /// may share.
+    /// Returns the paths of `faults`, but only if all are broken pages, a failure that other
+    /// servers may share.
     pub fn failing_pages(faults: &[Self]) -> Vec<String> {
         let paths =
             faults.iter().map(|it| it.resource.is_broken_page().then(|| it.resource.path.clone()));
@@ -106,7 +106,8 @@ impl VisitComparison<'_> {
             _ => format!("{assets_hint}, or {site_hint}"),
         };
         Some(format!(
-            "pages can lack their files during a rollout, because names change. To prevent that, {remedy}. New is {}",
+            "pages can lack their files during a rollout, because names change. To prevent that, \
+             {remedy}. New is {}",
             new_file.path
         ))
     }

@@ -161,7 +161,8 @@ pub struct VisitReport {
     pub redirects_since: Option<RolloutId>,
     /// Address on which the new instance listens, if no other machine can reach it there.
     pub local_address: Option<IpAddr>,
-    /// Whether the instance counts as not ready because it listens where a balancer cannot reach it.
+    /// Whether the instance counts as not ready because it listens where a balancer cannot reach
+    /// it.
     pub is_unreached: bool,
     /// Whether visits are enabled for the release being rolled out.
     #[serde(rename = "is_on", with = "Field::<6>")]

@@ -12,10 +12,9 @@ use crate::environment::{ServiceEnvironment, setting_lines};
 use crate::launch::{Launch, TaskLaunch, TaskTrigger};
 use crate::leftovers;
 use crate::supervisor::blocking;
-use crate::systemd::environment::ExportHandling;
-use crate::systemd::stderr;
+use crate::systemd::environment::{self, ExportHandling};
 use crate::systemd::task::{TaskUnitState, free_unit_name, ignore_failure, is_task, render, write};
-use crate::systemd::{container, drop_in, environment, unit_file};
+use crate::systemd::{container, drop_in, stderr, unit_file};
 use crate::tasks::{self, lost_reason};
 
 /// Separate from the service's variables, because a task may belong to a different release.

@@ -30,7 +30,8 @@ fn report(name: &str, network: &SwarmTestNetwork, receivers: &[usize], bound: f6
     let spread: f64 = network.nodes.iter().map(|node| node.sent as f64).sum();
     let control: f64 = network.nodes.iter().map(|node| node.control_bytes as f64).sum();
     println!(
-        "{name}: {last:.2} s, ratio {:.3}, origin {origin:.3} F, duplicates {:.3} %, control {:.2} %, {} events",
+        "{name}: {last:.2} s, ratio {:.3}, origin {origin:.3} F, duplicates {:.3} %, control \
+         {:.2} %, {} events",
         last / bound,
         100.0 * network.duplicates() as f64 / spread,
         100.0 * control / spread,

@@ -16,8 +16,7 @@ use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_traffic::balancer::reading::BalancerStatus;
 
@@ -96,8 +95,8 @@ impl HealthReports {
         self.round
     }
 
-    /// Returns since when this leader has asked for reports without a break. While its own process was
-    /// frozen, the members had nothing to answer.
+    /// Returns since when this leader has asked for reports without a break. While its own process
+    /// was frozen, the members had nothing to answer.
     fn awake_since(&self, now: Instant) -> Instant {
         let was_frozen =
             self.round_starts.back().is_some_and(|(_, at)| now.since(*at) > FREEZE_MIN);

@@ -1,18 +1,16 @@
-//! Reads a group's [`Observations`], and finds what responds to the requests that a balancer counts.
+//! Reads a group's [`Observations`], and finds what responds to the requests that a balancer
+//! counts.
 
 use super::observations::Observations;
 use super::status::GroupStatus;
 use crate::group::state::Group;
-use crate::health::report::ServiceCondition;
-use crate::health::report::ServiceReport;
-use crate::rollout::state::Rollout;
-use crate::rollout::state::RolloutPhase;
+use crate::health::report::{ServiceCondition, ServiceReport};
+use crate::rollout::state::{Rollout, RolloutPhase};
 use baton_base::id::{NodeId, RevisionId};
 use baton_base::slot::{SideBySide, Slot};
 use baton_guard::Deployment;
 use baton_guard::probes::Outage;
-use baton_guard::requests::history::CounterId;
-use baton_guard::requests::history::RequestHistory;
+use baton_guard::requests::history::{CounterId, RequestHistory};
 use baton_traffic::balancer::ports::Ports;
 use baton_traffic::balancer::reading::BackendServer;
 

@@ -2,16 +2,13 @@
 
 use super::status::GroupStatus;
 use crate::health::state::CRASH_LOOP_WINDOW_SECS;
-use crate::legacy_text::SHARED_FAILURE;
-use crate::legacy_text::SHARED_PAGE;
+use crate::legacy_text::{SHARED_FAILURE, SHARED_PAGE};
 use crate::rollout::state::Rollout;
-use baton_base::limits::PAGE_BYTES_MAX;
-use baton_base::limits::SERVICE_OUTPUT_BYTES_MAX;
+use baton_base::limits::{PAGE_BYTES_MAX, SERVICE_OUTPUT_BYTES_MAX};
 use baton_base::text;
 use baton_guard::requests::history::second;
 use baton_guard::requests::symptom::Symptom;
-use baton_guard::verdict::Blame;
-use baton_guard::verdict::Evidence;
+use baton_guard::verdict::{Blame, Evidence};
 
 /// Maximum bytes of a service's output that an alarm quotes.
 const LINE_BYTES_MAX: usize = 200;
@@ -39,7 +36,8 @@ impl GroupStatus<'_> {
             |node, output: &str| format!("{} failed: {}", cluster.node_name(node), quote(output));
         match evidence {
             Evidence::Process { node, output } if blame == Blame::Baseline => format!(
-                "requests have failed, so {} went back to {old_version} for a comparison, and is not ready there: {}",
+                "requests have failed, so {} went back to {old_version} for a comparison, and is \
+                 not ready there: {}",
                 cluster.node_name(*node),
                 quote(output)
             ),
@@ -123,8 +121,8 @@ impl GroupStatus<'_> {
             }
             Evidence::ServedRoute(route) => route.describe(&version(group.stable), None),
             Evidence::MissingRoute { route, count, status } => format!(
-                "{} has answered all {count} requests for {route} with {status}, and that route had \
-                 always worked. If that is meant, name it in `intended` under [ready]",
+                "{} has answered all {count} requests for {route} with {status}, and that route \
+                 had always worked. If that is meant, name it in `intended` under [ready]",
                 version(group.stable)
             ),
         }

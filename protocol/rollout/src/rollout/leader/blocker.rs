@@ -199,7 +199,8 @@ impl<'a> RolloutEvaluation<'a> {
         let nodes =
             join_truncated(self.busy_disks(behind, target).map(|it| self.node_name(it)).collect())?;
         Some(format!(
-            "the files of the release are still being written or checked on {nodes}: check the disk and the load there"
+            "the files of the release are still being written or checked on {nodes}: check the \
+             disk and the load there"
         ))
     }
 

@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::log::command::Decision;
 use baton_base::id::NodeId;
-use baton_base::mutant;
-use baton_base::mutant::Mutant;
+use baton_base::mutant::{self, Mutant};
 use baton_problem::fix::Explanation;
 
 impl RolloutEvaluation<'_> {

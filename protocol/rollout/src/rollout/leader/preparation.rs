@@ -1,7 +1,8 @@
 //! Holds a rollout until every reachable server is prepared for the new release.
 //!
 //! A page from the new release refers to its static files, and the request for them may reach any
-//! server. A large artifact should not be found too large for one disk when half of the group has it.
+//! server. A large artifact should not be found too large for one disk when half of the group has
+//! it.
 
 use super::RolloutEvaluation;
 use crate::health::report::ServiceReport;
@@ -49,7 +50,8 @@ impl RolloutEvaluation<'_> {
         )
     }
 
-    /// Returns why one step is not done on `node`. A server without a fresh report holds nothing up.
+    /// Returns why one step is not done on `node`. A server without a fresh report holds nothing
+    /// up.
     fn unprepared_reason(
         self,
         node: NodeId,

@@ -5,8 +5,7 @@ use baton_guard::judge::CATCH_UP_DURATION;
 use baton_guard::requests::hold::SUSPICION_TIMEOUT_SECONDS;
 use baton_guard::requests::sequential_test::Certainty;
 use baton_guard::verdict::{Blame, Evidence, Need};
-use baton_problem::fix::log_hint;
-use baton_problem::fix::{Explanation, Fix, explain};
+use baton_problem::fix::{Explanation, Fix, explain, log_hint};
 
 impl RolloutEvaluation<'_> {
     pub(super) fn describe(self, blame: Blame, evidence: &Evidence) -> String {
@@ -52,7 +51,8 @@ impl RolloutEvaluation<'_> {
                 match suspicion.certainty {
                     Certainty::Alike | Certainty::Doubtful => text,
                     Certainty::Suspect | Certainty::Worse => format!(
-                        "{text}. baton decides within {SUSPICION_TIMEOUT_SECONDS} s. To go back now: {}",
+                        "{text}. baton decides within {SUSPICION_TIMEOUT_SECONDS} s. To go back \
+                         now: {}",
                         Fix::roll_back(self.name)
                     ),
                 }

@@ -1,7 +1,6 @@
 //! Turns a verdict of the guard into a decision: the rollout goes on, waits, pauses or rolls back.
 
-use core::ops::ControlFlow;
-use core::ops::ControlFlow::{Break, Continue};
+use core::ops::ControlFlow::{self, Break, Continue};
 
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::health::state::SHARED_FAILURE_TIMEOUT;
@@ -115,7 +114,8 @@ impl RolloutEvaluation<'_> {
         let (old_version, new_version) =
             (self.cluster.version_of(self.rollout.previous?), self.new_version());
         let reason = format!(
-            "baton does not roll back, because {old_version} does worse since {}: it has failed {broken} requests, and {new_version} {}\n{fault}\nBest, deploy a correction",
+            "baton does not roll back, because {old_version} does worse since {}: it has failed \
+             {broken} requests, and {new_version} {}\n{fault}\nBest, deploy a correction",
             self.rollout.describe_begun_tasks()?,
             baseline.candidate_requests,
         );

@@ -1,9 +1,9 @@
 //! The leader's view of a group's load balancers: which servers get users from them. A watcher is a
 //! node that reads a balancer and reports its server list.
 //!
-//! If a group has watchers, a missing report proves nothing: a server counts as in use only if fresh
-//! reports show that every balancer sends to it. Groups without watchers are judged without this
-//! check. `unreadable` has the exception for rollbacks.
+//! If a group has watchers, a missing report proves nothing: a server counts as in use only if
+//! fresh reports show that every balancer sends to it. Groups without watchers are judged without
+//! this check. `unreadable` has the exception for rollbacks.
 
 mod blockers;
 mod unreadable;
@@ -113,7 +113,8 @@ impl<'a, N: GroupNodes<'a>> GroupTraffic<'a, N> {
             .any(|(_, servers)| servers.get(&entry).is_some_and(BackendServer::is_disabled))
     }
 
-    /// Whether a balancer runs its own HTTP check, so that baton cannot keep a failing server in it.
+    /// Whether a balancer runs its own HTTP check, so that baton cannot keep a failing server in
+    /// it.
     pub fn has_http_check(self) -> bool {
         self.backends().any(|(_, servers)| servers.values().any(|it| it.has_http_check))
     }
