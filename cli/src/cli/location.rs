@@ -13,6 +13,8 @@ use crate::options::global::GlobalOptions;
 pub enum CommandLocation {
     /// On this machine, even if it has saved servers.
     Local(LocalRequirement),
+    /// On this machine, as a client of the first server that responds.
+    Client,
     /// The command works on both machines, or chooses its server itself.
     Split(LocalRequirement),
     /// On the first server that responds.
@@ -82,7 +84,7 @@ impl Command {
     /// shell is reading from standard input.
     #[deny(clippy::wildcard_enum_match_arm)] // a new command must not run as root on some server by default
     pub(super) fn location(&self) -> CommandLocation {
-        use CommandLocation::{AnyServer, Local, NamedServer, Split};
+        use CommandLocation::{AnyServer, Client, Local, NamedServer, Split};
         let node_unless = |names_server: bool| {
             if names_server { LocalRequirement::Nothing } else { LocalRequirement::Node }
         };
@@ -104,7 +106,8 @@ impl Command {
             Self::Daemon(_)
             | Self::Init(_)
             | Self::Receive
-            | Self::SetupStep
+            | Self::ApiStdio
+            | Self::PlanProvisioning
             | Self::BuildJob { .. }
             | Self::Level(level::Arguments { command: Some(level::LevelSubcommand::Highest) }) => {
                 Local(LocalRequirement::Node)
@@ -113,11 +116,19 @@ impl Command {
             Self::Group(group::GroupSubcommand::Set(arguments))
                 if arguments.needs_server_access() =>
             {
-                Split(LocalRequirement::Node)
+                Client
             }
             Self::Server(server::Arguments {
                 command: Some(server::ServerSubcommand::Replace(arguments)),
-            }) if arguments.names_machine() => Split(LocalRequirement::Node),
+            }) if arguments.names_machine() => Client,
+            Self::Server(server::Arguments { command: Some(server::ServerSubcommand::Add(_)) })
+            | Self::Group(
+                group::GroupSubcommand::Create(_)
+                | group::GroupSubcommand::Apply(_)
+                | group::GroupSubcommand::Convert(_)
+                | group::GroupSubcommand::Remove(_),
+            )
+            | Self::Web(_) => Client,
             Self::Deploy(_) | Self::Plan(_) => Split(LocalRequirement::Nothing),
             Self::Logs(arguments) => Split(node_unless(arguments.has_server_option())),
             Self::Run(arguments) => Split(node_unless(arguments.names_server())),
@@ -127,17 +138,9 @@ impl Command {
             | Self::Export(_)
             | Self::Import(_)
             | Self::Env(env::EnvSubcommand::Import { .. })
-            | Self::Server(server::Arguments { command: Some(server::ServerSubcommand::Add(_)) })
-            | Self::Group(
-                group::GroupSubcommand::Create(_)
-                | group::GroupSubcommand::Apply(_)
-                | group::GroupSubcommand::Convert(_)
-                | group::GroupSubcommand::Remove(_),
-            )
             | Self::Adopt(_)
             | Self::Upgrade(_)
-            | Self::Doctor
-            | Self::Web(_) => Split(LocalRequirement::Node),
+            | Self::Doctor => Split(LocalRequirement::Node),
 
             Self::Guard(arguments) if arguments.all => Split(LocalRequirement::Node),
             Self::Guard(_) => NamedServer(RelayInput::Inherit),

@@ -144,7 +144,9 @@ enum Command {
     #[command(hide = true)]
     Receive,
     #[command(hide = true)]
-    SetupStep,
+    ApiStdio,
+    #[command(hide = true)]
+    PlanProvisioning,
     #[command(hide = true)]
     BuildJob {
         id: u64,
@@ -175,6 +177,7 @@ pub fn run() -> ExitCode {
     let code = task_result
         .unwrap_or_else(|panic| Err(CommandError::error(panic)))
         .unwrap_or_else(report_failure);
+    crate::ssh::log_out();
     // Blocked tasks must not keep the process from exiting. In the daemon, the shutdown also kills
     // the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_TIMEOUT } else { Duration::ZERO });
@@ -210,6 +213,9 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
     }
     if let Some(laptop) = &shared.laptop {
         baton_api::shell::set_context(laptop.shell_context(shared.mesh.as_ref()));
+    }
+    if matches!(location, CommandLocation::Client) {
+        shared = shared.connect()?;
     }
     let relay_target = match (&shared.laptop, location) {
         (Some(laptop), CommandLocation::AnyServer(stdin)) => {
@@ -252,7 +258,16 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
              Run this command on a server, or over ssh: baton connect USER@SERVER",
         ));
     }
-    let globals = &shared;
+    let Some(server) = &shared.server else { return run_here(&shared, command).await };
+    // A command that polls takes a failed call for a daemon that restarts, and would go on waiting.
+    tokio::select! {
+        biased;
+        result = run_here(&shared, command) => result,
+        lost = server.loss() => Err(lost),
+    }
+}
+
+async fn run_here(globals: &GlobalOptions, command: Command) -> Result<ExitCode, CommandError> {
     let outcome = match command {
         // The demo has its own exit codes, because it checks whether baton's guarantees hold.
         Command::Demo(arguments) => return Ok(demo::run(arguments, globals.output).await),
@@ -300,7 +315,8 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         Command::Package(arguments) => install::package(&arguments, &Cli::command()),
         Command::Connect(arguments) => connect::run(globals, arguments),
         Command::Receive => relayed::receive(globals),
-        Command::SetupStep => relayed::setup_step(globals).await,
+        Command::ApiStdio => relayed::api_stdio(globals).await,
+        Command::PlanProvisioning => relayed::plan_provisioning(),
         Command::BuildJob { id } => {
             baton_deploy::job::work(globals.client_context(), id).await.map(|()| Exit::Done)
         }

@@ -14,7 +14,6 @@ use crate::options::global::GlobalOptions;
 use crate::package::install_if_missing;
 use crate::provision::founding::{FounderKeys, start_daemon};
 use crate::provision::setup::SetupOptions;
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{OutputFormat, confirm_default_yes, print_line};
 
 /// Found a mesh: from a laptop, or on this machine.
@@ -48,8 +47,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     if globals.ssh_servers().next().is_some() || (!servers.is_empty() && is_laptop(globals)?) {
         servers.prepend_members(&Vec::from_iter(globals.ssh_servers().cloned()));
         let mut servers = servers.connect_from_laptop()?.check(&[])?;
-        let mesh = servers.create_mesh(globals, &name).await?;
-        return servers.set_up(globals, &mesh).await;
+        let on_founder = servers.create_mesh(globals, &name).await?;
+        return servers.set_up(&on_founder).await;
     }
     if servers.is_empty() {
         if !CAN_SERVE {
@@ -79,7 +78,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         false => found_mesh(globals, name).await?,
     };
     match is_running {
-        true => servers.set_up(globals, &MeshHandle::Local(globals.clone())).await,
+        true => servers.set_up(globals).await,
         false => Err(CommandError::error(format!(
             "the daemon does not run here. Start it ({}), and repeat this command",
             daemon::MANUAL_START_HINT

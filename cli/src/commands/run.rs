@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
-use std::sync::Arc;
 
 use baton_api::exit::{CommandError, shell_exit_code};
 use baton_api::systemctl::escape_dollars;
@@ -14,7 +13,6 @@ use crate::laptop::Laptop;
 use crate::laptop::relay::{RelayInput, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::provision::steps::MeshHandle;
 use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::signals::{Signals, output_closed};
 
@@ -58,7 +56,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
     let Arguments { group, on, bypass_entrypoint, command } = arguments;
     if let Some(laptop) = &globals.laptop {
         let server = match on {
-            Some(host) => Arc::new(SshSession::open(laptop.login_for(&host))?),
+            Some(host) => SshSession::open(laptop.login_for(&host))?,
             None => connect_to_group(laptop, group.clone()).await?,
         };
         return run_on_server(&server, group, bypass_entrypoint, command).await;
@@ -104,18 +102,15 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
 
 /// Logs in to a server of the group. Prefers the server that the laptop normally relays its
 /// commands to.
-async fn connect_to_group(
-    laptop: &Laptop,
-    group: GroupOption,
-) -> Result<Arc<SshSession>, CommandError> {
-    let entry_server = Arc::new(laptop.connect()?);
-    let mesh = MeshHandle::Ssh(Arc::clone(&entry_server));
-    let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
+async fn connect_to_group(laptop: &Laptop, group: GroupOption) -> Result<SshSession, CommandError> {
+    let entry_server = laptop.connect()?;
+    let client = entry_server.client();
+    let (status, mut nodes) = tokio::try_join!(client.status(), client.nodes())?;
     let group = group.select(&status.groups)?;
     nodes.retain(|node| node.groups.iter().any(|name| name == group.as_str()));
     match nodes.iter().find(|it| it.connected).filter(|_| nodes.iter().all(|it| it.id != status.id))
     {
-        Some(member) => SshSession::open(laptop.login_for(&member.name)).map(Arc::new),
+        Some(member) => SshSession::open(laptop.login_for(&member.name)),
         None => Ok(entry_server),
     }
 }

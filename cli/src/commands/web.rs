@@ -1,17 +1,16 @@
 //! `baton web`: prints a link that signs in to the web page.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::os::fd::OwnedFd;
 
+use crate::terminal::signals::Signals;
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::monitoring::SignInLink;
 use baton_api::request::AdminRequest;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
-use crate::ssh::{Input, SshSession};
+use crate::ssh::SshSession;
 use crate::terminal::output::print_done;
 
 /// Print a link to the web page of this server, which signs you in.
@@ -26,9 +25,6 @@ use crate::terminal::output::print_done;
 pub struct Arguments {}
 
 pub async fn run(globals: &GlobalOptions) -> CommandResult {
-    if let Some(laptop) = &globals.laptop {
-        return run_with_tunnel(globals, &laptop.connect()?).await;
-    }
     let request = AdminRequest { person: user_name() };
     let SignInLink { address, code, seconds } = globals.client().make_link(&request).await?;
     // Avoid `localhost`: it also resolves to ::1, where another process could listen and steal the
@@ -38,12 +34,20 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
         IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, address.port()).into(),
         _ => address,
     };
+    let address = globals.server.as_ref().map_or(Ok(address), |it| open_tunnel(it, address))?;
     let link = format!("http://{address}/#sign-in={code}");
     let mut message = format!(
         "{link}\nThis link signs you in as {}. It works once, within {} minutes.",
         request.person,
         seconds / 60
     );
+    if let Some(server) = &globals.server {
+        message += &format!("\nThe tunnel to {} stays open until Ctrl-C.", server.host);
+        let mut signals = Signals::catch()?;
+        print_done(globals.output, json!({"link": link, "seconds": seconds}), &message);
+        signals.next().await;
+        return Ok(Exit::Done);
+    }
     if address.ip().is_loopback() {
         let status = globals.client().status().await?;
         message += &tunnel_hint(address, &status.node.unwrap_or_default());
@@ -52,36 +56,14 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     Ok(Exit::Done)
 }
 
-/// Opens an ssh tunnel to the web page of `server`, and prints a sign-in link that uses the tunnel.
-async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> CommandResult {
-    let response: Value = server.run_json("web", Input::Empty)?;
-    let parts =
-        response["link"].as_str().and_then(|url| url.strip_prefix("http://")?.split_once('/'));
-    let parts = parts.and_then(|(address, sign_in_fragment)| {
-        Some((address.parse::<SocketAddr>().ok()?, sign_in_fragment))
-    });
-    let (remote_address, sign_in_fragment) = parts
-        .ok_or_else(|| CommandError::error(format!("{}: its link cannot be read", server.host)))?;
-    // Prefer the server's port number, so that bookmarks keep working.
+/// Opens an ssh tunnel to the web page of `server`, and returns its address on this machine.
+fn open_tunnel(server: &SshSession, page: SocketAddr) -> Result<SocketAddr, CommandError> {
     let try_bind =
         |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).and_then(|it| it.local_addr()).ok();
-    let local_address = [remote_address.port(), 0]
-        .into_iter()
-        .filter_map(try_bind)
-        .find(|local_address| server.forward(*local_address, remote_address));
-    let link = format!(
-        "http://{}/{sign_in_fragment}",
-        local_address.ok_or_else(|| CommandError::error("ssh opens no tunnel"))?
-    );
-    let message = format!(
-        "{link}\nThis link works once. The tunnel to {} stays open until Ctrl-C.",
-        server.host
-    );
-    print_done(globals.output, json!({"link": link, "seconds": response["seconds"]}), &message);
-    // Keeps the tunnel open: the remote `cat` only exits when the connection closes its input.
-    let (input, _write_end) = std::io::pipe().map_err(CommandError::error)?;
-    let remote_cat = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
-    relay::wait(server, remote_cat).await.map(|_| Exit::Done)
+    // Prefer the server's port number, so that bookmarks keep working.
+    let mut candidates = [page.port(), 0].into_iter().filter_map(try_bind);
+    let local_address = candidates.find(|candidate| server.forward(*candidate, page));
+    local_address.ok_or_else(|| CommandError::error("ssh opens no tunnel"))
 }
 
 fn tunnel_hint(address: SocketAddr, server: &str) -> String {

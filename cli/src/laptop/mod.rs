@@ -1,5 +1,5 @@
-//! Runs commands from a laptop, which is any user's machine outside the mesh. A command is relayed
-//! to a server over one ssh connection, and runs there.
+//! Runs commands from a laptop, which is any user's machine outside the mesh. A command logs in to
+//! a server once. It then calls that server's API, or is relayed and runs there.
 //!
 //! - [`projects`]: the servers saved for each project directory
 //! - [`relay`]: runs a command on a server
@@ -10,18 +10,18 @@ pub mod relay;
 pub mod site_check;
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::fix::{ShellContext, SshRoute};
 use baton_api::shell::suggest;
-use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::MeshName;
 use projects::Project;
 
 use crate::ssh::login::Login;
-use crate::ssh::{Input, SshSession};
+use crate::ssh::{SshSession, block_on};
 use crate::terminal::output::eprint_line;
 
 /// Maximum number of logins that are passed to a relayed command. They are part of its command
@@ -37,6 +37,8 @@ pub struct Laptop {
     pub directory: Option<PathBuf>,
     /// Whether the user chose the servers with `--ssh`.
     pub is_explicit: bool,
+    /// The server that [`Self::connect`] has chosen.
+    entry_server: OnceLock<SshSession>,
 }
 
 /// The options by which a user chooses the servers for a command.
@@ -68,6 +70,7 @@ impl Laptop {
                 project,
                 directory: Some(directory),
                 is_explicit: false,
+                entry_server: OnceLock::new(),
             }));
         }
         let saved_project = projects::find(mesh)?
@@ -83,11 +86,11 @@ impl Laptop {
             .iter()
             .map(|server| project.known_login(server).unwrap_or_else(|| server.as_str().into()))
             .collect();
-        Ok(Some(Self { project, directory, is_explicit: true }))
+        Ok(Some(Self { project, directory, is_explicit: true, entry_server: OnceLock::new() }))
     }
 
     pub fn from_project(project: Project) -> Self {
-        Self { project, directory: None, is_explicit: false }
+        Self { project, directory: None, is_explicit: false, entry_server: OnceLock::new() }
     }
 
     /// Returns the logins of the servers through which commands reach the mesh.
@@ -103,6 +106,11 @@ impl Laptop {
     /// Connects to the first reachable server whose daemon is running. If no daemon runs, returns
     /// the first reachable server, where the command can explain why.
     pub fn connect(&self) -> Result<SshSession, CommandError> {
+        let server = self.entry_server.get().cloned().map_or_else(|| self.choose_server(), Ok)?;
+        Ok(self.entry_server.get_or_init(|| server).clone())
+    }
+
+    fn choose_server(&self) -> Result<SshSession, CommandError> {
         let (mut server_without_daemon, mut failures) = (None, Vec::new());
         for login in &self.project.entries {
             match SshSession::open(login.clone()) {
@@ -234,7 +242,7 @@ fn announce_mesh(
 
 /// Says how to go on without a server that ssh cannot reach, unless the mesh still hears from it.
 fn warn_if_lost(name: &str, other: &SshSession) {
-    let Ok(status) = other.run_json::<MeshStatus>("status", Input::Empty) else { return };
+    let Ok(status) = block_on(other.client().status()) else { return };
     // Without a leader, nobody has the list of silent servers.
     let is_silent = status.silent.as_ref().map_or(status.connected < status.members, |silent| {
         silent.iter().any(|it| it == name) && status.unlinked_from(name).is_empty()

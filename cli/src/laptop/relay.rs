@@ -101,28 +101,6 @@ impl RelayedCommand {
         Ok(command.with_input(RelayInput::Text(url.expose().to_owned())))
     }
 
-    /// Replaces the value of `option`. Does nothing if the command lacks the option, or if `value`
-    /// is `None`.
-    pub fn with_option(mut self, option: &str, value: Option<&str>) -> Self {
-        let is_option = |arg: &OsString| arg.to_string_lossy().split('=').next() == Some(option);
-        if let Some((index, value)) = self.args.iter().position(is_option).zip(value) {
-            // The option is either `--name value` or `--name=value`.
-            let arg_count = if self.args.get(index).is_some_and(|it| it == option) { 2 } else { 1 };
-            self.args.splice(
-                index..self.args.len().min(index + arg_count),
-                [format!("{option}={value}").into()],
-            );
-        }
-        self
-    }
-
-    /// Adds `option`, if any, after the other options and before `--`.
-    pub fn with_extra_option(mut self, option: Option<String>) -> Self {
-        let end = self.args.iter().position(|arg| arg == "--").unwrap_or(self.args.len());
-        self.args.splice(end..end, option.map(Into::into));
-        self
-    }
-
     pub fn with_input(self, input: RelayInput) -> Self {
         Self { input, ..self }
     }

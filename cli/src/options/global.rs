@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use baton_api::client::ApiClient;
-use baton_api::context::ClientContext;
+use baton_api::context::{ClientContext, set_login_name};
 use baton_api::exit::CommandError;
 use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 use clap::Args;
 
 use crate::laptop::{Laptop, ServerChoice, relay};
-use crate::ssh::parse_destination;
+use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::output::OutputFormat;
 use crate::views::console::TerminalConsole;
 
@@ -41,6 +41,9 @@ pub struct GlobalOptions {
     /// Servers on which the command works, if not on this machine.
     #[arg(skip)]
     pub laptop: Option<Laptop>,
+    /// Server that answers calls of the API and root calls, if not this machine.
+    #[arg(skip)]
+    pub server: Option<SshSession>,
     /// Client for the server of `--remote`, if the command works through that.
     #[arg(skip)]
     pub remote_client: Option<ApiClient>,
@@ -74,9 +77,23 @@ impl GlobalOptions {
         })
     }
 
+    /// Returns these options for work on another server.
+    pub fn on(&self, server: &SshSession) -> Self {
+        Self { server: Some(server.clone()), ..self.clone() }
+    }
+
+    /// On a laptop, returns these options for work on the first server that responds.
+    pub fn connect(&self) -> Result<Self, CommandError> {
+        let Some(laptop) = &self.laptop else { return Ok(self.clone()) };
+        let server = laptop.connect()?;
+        server.user().into_iter().for_each(set_login_name);
+        Ok(self.on(&server))
+    }
+
     /// Returns a client for the node on which the command works.
     pub fn client(&self) -> ApiClient {
-        self.remote_client.clone().unwrap_or_else(|| ApiClient::Local(self.socket_path()))
+        let client = self.remote_client.clone().or_else(|| Some(self.server.as_ref()?.client()));
+        client.unwrap_or_else(|| ApiClient::Local(self.socket_path()))
     }
 
     /// Fails if the command works through `--remote` and one of `options` is set. Each pair is an

@@ -5,16 +5,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use baton_api::document::{DocumentRequest, DocumentView};
+use baton_api::document::DocumentRequest;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
-use baton_api::settings::SettingsEffects;
 use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::GroupName;
 use baton_host::daemon;
-use baton_operations::preview::ChangePreview;
 use baton_provision::conversion::{
     ConversionProposal, ConversionTarget, ServiceConverter, hand_port_to_group,
 };
@@ -28,8 +26,8 @@ use crate::maintenance::wait::{Interruption, MaintenanceGoal, WaitOutcome, wait}
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
 use crate::provision::reloads;
+use crate::provision::root;
 use crate::provision::servers::ProvisionTarget;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::signals::Signals;
 
 /// Time for the daemon and the balancers, on top of the readiness deadline and the group's
@@ -159,13 +157,13 @@ pub async fn convert_local(
 /// The paths stay in `node.toml`, too, because only that file can grant them in the admin's
 /// directory.
 pub async fn move_layout_to_group(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     group: &GroupName,
     servers: &[ProvisionTarget],
 ) -> Result<bool, CommandError> {
-    let effects: SettingsEffects = mesh.run_step(SetupStep::Effects(group.clone())).await?;
-    let Some(layout) = effects.adopted else { return Ok(false) };
-    let view: DocumentView = mesh.run_step(SetupStep::Document(group.clone())).await?;
+    let client = globals.client();
+    let Some(layout) = client.effects(group).await?.adopted else { return Ok(false) };
+    let view = client.document(group).await?;
     let mut document = view.document.clone();
     layout.fill_in(&mut document);
     let hands_port_over = layout.port.is_some() && layout.port == document.port;
@@ -175,11 +173,11 @@ pub async fn move_layout_to_group(
             dry_run: false,
             ..DocumentRequest::preview(document, view.generation)
         };
-        mesh.run_step::<ChangePreview>(SetupStep::Preview(Box::new(request))).await?;
+        client.replace_document(group, &request).await?;
     }
     let hand_over = async |server: ProvisionTarget| {
-        let step = SetupStep::HandPortOver(group.clone());
-        has_changed.fetch_or(server.access.run_step(step).await?, Ordering::Relaxed);
+        let had_port = root::hand_port_over(&server.access, group.clone()).await?;
+        has_changed.fetch_or(had_port, Ordering::Relaxed);
         Ok(())
     };
     if hands_port_over {

@@ -4,13 +4,12 @@
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_api::view::{Deployers, MessageLevel, StatusMessage};
+use baton_api::view::{MessageLevel, StatusMessage};
 use baton_mesh::trust::credential::Rights;
 
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::ProvisionTarget;
 use crate::provision::setup::server::replace_key;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{OutputFormat, confirm_offer};
 
 fn hint_text(sole_deployer: &str, candidate_name: &str, use_key: &str) -> String {
@@ -41,7 +40,6 @@ pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
 /// count.
 pub async fn confirm_new_key(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     host: &str,
     replaces: Option<&str>,
     unattended: bool,
@@ -49,7 +47,7 @@ pub async fn confirm_new_key(
     if unattended || globals.output == OutputFormat::Json {
         return false;
     }
-    let Ok(mut deployers) = mesh.run_step::<Deployers>(SetupStep::Deployers).await else {
+    let Ok(mut deployers) = globals.client().deployers().await else {
         return false;
     };
     if let Some(replaced_server) = replaces {
@@ -66,17 +64,15 @@ pub async fn confirm_new_key(
 /// hint.
 pub async fn grant_key_or_hint(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     new_servers: &[ProvisionTarget],
     is_agreed: bool,
 ) -> Result<(), CommandError> {
-    let Ok(deployers) = mesh.run_step::<Deployers>(SetupStep::Deployers).await else {
+    let Ok(deployers) = globals.client().deployers().await else {
         return Ok(());
     };
     let candidate = new_servers.iter().find(|it| deployers.without_key.contains(&it.name));
-    let Some((sole_deployer, ProvisionTarget { name, access: MeshHandle::Ssh(server), .. })) =
-        deployers.sole_deployer().zip(candidate)
-    else {
+    let candidate = candidate.and_then(|it| Some((&it.name, it.access.server.as_ref()?)));
+    let Some((sole_deployer, (name, server))) = deployers.sole_deployer().zip(candidate) else {
         return Ok(());
     };
     if !is_agreed || new_servers.first().is_some_and(|first| first.name != *name) {
@@ -85,7 +81,7 @@ pub async fn grant_key_or_hint(
         });
         return Ok(());
     }
-    replace_key(mesh, server, Rights::all()).await?;
+    replace_key(globals, server, Rights::all()).await?;
     globals.print_progress(|| format!("{name} can deploy, too"));
     globals.laptop.as_ref().map_or(Ok(()), |laptop| {
         // Position 1: commands try this server right after the first one.

@@ -16,7 +16,6 @@ use baton_base::id::GroupName;
 use baton_operations::workflow::turns::{TurnCandidate, TurnPlan};
 
 use crate::options::global::GlobalOptions;
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::printable;
 use crate::workflow::{self, StoppedWorkflow};
 
@@ -30,7 +29,7 @@ pub struct MaintenanceQueue {
 impl MaintenanceQueue {
     /// Queues all servers of a group.
     pub async fn for_group(
-        mesh: &MeshHandle,
+        globals: &GlobalOptions,
         status: &baton_api::view::MeshStatus,
         group: &GroupName,
     ) -> Result<Self, CommandError> {
@@ -40,7 +39,12 @@ impl MaintenanceQueue {
                 suggest(Fix::list_groups())
             ))
         })?;
-        let nodes = mesh.nodes().await?.into_iter().filter(|node| node.groups.contains(&view.name));
+        let nodes = globals
+            .client()
+            .nodes()
+            .await?
+            .into_iter()
+            .filter(|node| node.groups.contains(&view.name));
         let mut servers = Vec::from_iter(nodes.map(|node| TurnCandidate {
             is_out_of_service: view.unavailable.contains_key(&node.name),
             name: node.name,

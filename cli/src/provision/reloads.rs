@@ -8,10 +8,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_operations::workflow::turns::{TurnCandidate, TurnPlan};
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
-use serde_json::Value;
 
 use super::servers::ProvisionTarget;
-use super::steps::SetupStep;
 use crate::workflow;
 
 pub fn daemon_plan(status: &MeshStatus, nodes: Vec<NodeView>) -> TurnPlan {
@@ -41,10 +39,12 @@ pub async fn in_turn<W: Future<Output = Result<(), CommandError>>>(
     let find = |name: &String| servers.iter().find(|server| server.name == *name);
     // Without a leader or a daemon, nothing shows whether a server serves. The work may mend that.
     let (before, mut plan) = match servers {
-        [first, _, ..] => match (first.access.status().await, first.access.nodes().await) {
-            (Ok(status), Ok(nodes)) => (Some(status.clone()), daemon_plan(&status, nodes)),
-            _ => (None, TurnPlan::for_daemons(Vec::new())),
-        },
+        [first, _, ..] => {
+            match (first.access.client().status().await, first.access.client().nodes().await) {
+                (Ok(status), Ok(nodes)) => (Some(status.clone()), daemon_plan(&status, nodes)),
+                _ => (None, TurnPlan::for_daemons(Vec::new())),
+            }
+        }
         _ => (None, TurnPlan::for_daemons(Vec::new())),
     };
     plan.order.retain(|name| find(name).is_some());
@@ -63,8 +63,8 @@ pub async fn in_turn<W: Future<Output = Result<(), CommandError>>>(
             return Ok(step);
         }
         // The daemon answers this once the log has its restart, which voids its earlier reports.
-        last.access.run_step::<Value>(SetupStep::Document(group.clone())).await?;
-        let is_missing = !is_back(&last.access.status().await?, &last.name, &ignored);
+        last.access.client().document(group).await?;
+        let is_missing = !is_back(&last.access.client().status().await?, &last.name, &ignored);
         Ok(plan.next_step(&progress, &BTreeSet::from_iter(is_missing.then(|| last.name.clone()))))
     };
     let run_turn = async |name: String| match find(&name) {

@@ -17,9 +17,9 @@ use baton_provision::provisioning::undo::{GroupLeftovers, RemainingRoles, undo};
 
 use crate::options::global::GlobalOptions;
 use crate::provision::reloads;
+use crate::provision::root;
 use crate::provision::servers::{self, ProvisionTarget};
 use crate::provision::snippets::is_unreachable;
-use crate::provision::steps::SetupStep;
 use crate::terminal::output::{OutputFormat, eprint_line, printable};
 
 /// How long the daemon may take to learn of the removal and restart without the group.
@@ -105,7 +105,8 @@ pub fn is_unlisted_balancer(status: &MeshStatus, group: &GroupName) -> bool {
 /// Returns whether this command runs as root for the node in the default data directory. Only that
 /// node provisions the system.
 pub fn is_system_node(globals: &GlobalOptions) -> bool {
-    globals.data_dir == Path::new(DATA_DIR) && rustix::process::geteuid().is_root()
+    globals.server.is_some()
+        || (globals.data_dir == Path::new(DATA_DIR) && rustix::process::geteuid().is_root())
 }
 
 /// Undoes the provisioning of these servers, one at a time. Where that fails, prints the command
@@ -140,7 +141,7 @@ pub async fn undo_on_servers(
     let tried = Mutex::new(BTreeSet::new());
     let undo = async |ProvisionTarget { name, access, .. }| {
         tried.lock().await.insert(name.clone());
-        let leftovers = access.run_step::<GroupLeftovers>(SetupStep::Undo(group.clone())).await;
+        let leftovers = root::undo(&access, group.clone()).await;
         match leftovers.map(|it| printable(&describe_kept(&name, &it)).into_owned()) {
             Ok(kept) if globals.output == OutputFormat::Text => globals.print_progress(|| kept),
             Ok(kept) => eprint_line(&kept),

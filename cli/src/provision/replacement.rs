@@ -7,14 +7,12 @@ use baton_api::request::AdminRequest;
 use baton_api::shell::suggest;
 use baton_api::view::ServerRoles;
 use baton_base::id::{GroupName, NodeName};
-use serde::{Deserialize, Serialize};
 
 use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
 use crate::provision::settings::{await_joined, await_serving};
 
 /// The roles that a replacement server gets in one group.
-#[derive(Serialize, Deserialize)]
 pub struct RoleAssignment {
     pub group: GroupName,
     pub server: NodeName,

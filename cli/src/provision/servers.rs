@@ -3,9 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
-use std::sync::Arc;
 
-use baton_api::document::DocumentView;
+use baton_api::client::ApiClient;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
@@ -19,14 +18,12 @@ use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use baton_traffic::site::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
-use serde::de::DeserializeOwned;
 
 use super::reloads;
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::options::value::enum_parser;
+use crate::provision::root;
 use crate::provision::setup::ServerSetup;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::SshSession;
 use crate::terminal::output::{confirm_explicitly, eprint_line, printable};
 
@@ -83,10 +80,8 @@ pub struct ProvisionOptions {
 }
 
 impl ProvisionOptions {
-    /// Returns whether this command has to provision servers. A relayed command does not, because
-    /// the laptop has done so before relaying it.
     pub fn should_provision(&self) -> bool {
-        !self.prepared && !relay::is_relayed()
+        !self.prepared
     }
 }
 
@@ -99,34 +94,33 @@ pub fn kind_parser() -> impl TypedValueParser<Value = GroupKind> {
 #[derive(Clone)]
 pub struct ProvisionTarget {
     pub name: String,
-    /// Runs baton as root on that server.
-    pub access: MeshHandle,
+    /// Options for calls on that server.
+    pub access: GlobalOptions,
     /// Whether the daemon must reload to pick up the changes. If not, it reloads later, when the
     /// command that adds it to the group takes effect.
     pub needs_reload: bool,
 }
 
-/// Returns root access to a member: over ssh, or directly if it is this machine.
-pub async fn connect(globals: &GlobalOptions, name: &str) -> Result<MeshHandle, CommandError> {
+/// Returns the options for calls on a member: over ssh, or directly if it is this machine.
+pub async fn connect(globals: &GlobalOptions, name: &str) -> Result<GlobalOptions, CommandError> {
     let remote = match &globals.laptop {
         Some(laptop) => SshSession::open(laptop.login_for(name))?,
         None if globals.client().status().await?.node.as_deref() == Some(name) => {
-            return Ok(MeshHandle::Local(globals.clone()));
+            return Ok(globals.clone());
         }
         None => SshSession::connect_unattended(name)?,
     };
     remote.sudo_password()?;
-    Ok(MeshHandle::Ssh(Arc::new(remote)))
+    Ok(globals.on(&remote))
 }
 
 /// Connects to the members that are to run a group.
 pub async fn connect_members(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     group: &GroupName,
     names: &[NodeName],
 ) -> Result<Vec<ProvisionTarget>, CommandError> {
-    let (nodes, mut servers) = (mesh.nodes().await?, Vec::new());
+    let (nodes, mut servers) = (globals.client().nodes().await?, Vec::new());
     for name in names.iter().map(NodeName::as_str) {
         let node = nodes.iter().find(|it| it.name == name);
         let node = node.ok_or_else(|| {
@@ -157,7 +151,7 @@ pub async fn fetch_model(
     group: &GroupName,
     server: &str,
 ) -> Result<ServerTemplate, CommandError> {
-    connect(globals, server).await?.run_step(SetupStep::Describe(group.clone())).await
+    root::describe(&connect(globals, server).await?, group.clone()).await
 }
 
 /// Fetches the group's custom certificate from the first balancer that has it. If none responds,
@@ -169,10 +163,7 @@ pub async fn fetch_certificate(
 ) -> Option<CertificateBundle> {
     for name in balancers {
         let Ok(server) = connect(globals, name).await else { continue };
-        if let Ok(Some(bundle)) = server
-            .run_step::<Option<CertificateBundle>>(SetupStep::Certificate(group.clone()))
-            .await
-        {
+        if let Ok(Some(bundle)) = root::certificate(&server, group.clone()).await {
             // That server may be compromised, so pass on only what parses as a certificate and its
             // key.
             return CertificateBundle::from_pem(bundle.text()).ok();
@@ -194,22 +185,19 @@ pub struct ProvisionConfirmation {
     /// could have stored others in the mesh, and they act as root.
     accepted_hashes: BTreeSet<String>,
     /// The group and the generation from which the changes were computed.
-    pinned_generation: Option<(MeshHandle, GroupName, u64)>,
+    pinned_generation: Option<(ApiClient, GroupName, u64)>,
 }
 
 impl ProvisionConfirmation {
     /// Makes the confirmation valid only while the group has this generation. A prompt may stay
     /// open for hours.
-    pub fn pin_generation(&mut self, mesh: &MeshHandle, group: &GroupName, generation: u64) {
-        self.pinned_generation =
-            self.can_prompt().then(|| (mesh.clone(), group.clone(), generation));
+    pub fn pin_generation(&mut self, client: ApiClient, group: &GroupName, generation: u64) {
+        self.pinned_generation = self.can_prompt().then(|| (client, group.clone(), generation));
     }
 
     async fn check_generation(&self) -> Result<(), CommandError> {
-        let Some((mesh, group, generation)) = &self.pinned_generation else { return Ok(()) };
-        if mesh.run_step::<DocumentView>(SetupStep::Document(group.clone())).await?.generation
-            == *generation
-        {
+        let Some((client, group, generation)) = &self.pinned_generation else { return Ok(()) };
+        if client.document(group).await?.generation == *generation {
             return Ok(());
         }
         let message = format!(
@@ -341,11 +329,8 @@ async fn fetch_plans(
     let names = Vec::from_iter(servers.iter().map(|(server, _)| server.name.clone()));
     let steps = servers
         .into_iter()
-        .map(|(server, request)| (server.access, SetupStep::Plan(Box::new(request))));
-    Ok(names
-        .into_iter()
-        .zip(run_on_all::<PlanSummary>(steps.collect(), "Nothing was prepared").await?)
-        .collect())
+        .map(|(server, request)| async move { root::plan(&server.access, request).await });
+    Ok(names.into_iter().zip(run_on_all(steps.collect(), "Nothing was prepared").await?).collect())
 }
 
 /// Shows what the servers are missing, asks for confirmation once, and applies the changes. Servers
@@ -365,12 +350,9 @@ pub async fn provision(
     let (servers, plans): (Vec<_>, BTreeMap<_, _>) = changes.unzip();
     let names = Vec::from_iter(servers.iter().map(|server| server.name.clone()));
     let step = |server: &ProvisionTarget| {
-        let step = SetupStep::Prepare {
-            request: Box::new(request(server)),
-            shown: plans.get(&server.name).cloned().unwrap_or_default(),
-            reloads: server.needs_reload,
-        };
-        (server.access.clone(), step)
+        let (request, server) = (request(server), server.clone());
+        let shown = plans.get(&server.name).cloned().unwrap_or_default();
+        async move { root::prepare(&server.access, request, shown, server.needs_reload).await }
     };
     let (running, idle): (Vec<_>, Vec<_>) = servers.into_iter().partition(|it| it.needs_reload);
     let hint = if names.len() > 1 {
@@ -378,27 +360,24 @@ pub async fn provision(
     } else {
         "Then repeat this command"
     };
-    run_on_all::<()>(idle.iter().map(step).collect(), hint).await?;
+    run_on_all(idle.iter().map(step).collect(), hint).await?;
     if let Some(group) = running.first().map(|server| request(server).group) {
-        let prepare = async |server| run_on_all::<()>(vec![step(&server)], hint).await.map(drop);
+        let prepare = async |server| run_on_all(vec![step(&server)], hint).await.map(drop);
         reloads::in_turn(&group, &running, prepare).await?;
     }
     names.iter().for_each(|name| globals.print_progress(|| format!("{name}: prepared")));
     Ok(!names.is_empty())
 }
 
-/// Runs a step on each server, a few at a time. The error lists all servers that failed, and ends
-/// with `hint`.
-pub async fn run_on_all<T: DeserializeOwned + Send + 'static>(
-    steps: Vec<(MeshHandle, SetupStep)>,
+/// Runs one call for each server, a few at a time. The error lists all servers that failed, and
+/// ends with `hint`.
+pub async fn run_on_all<T: Send + 'static>(
+    calls: Vec<impl Future<Output = Result<T, CommandError>> + Send + 'static>,
     hint: &str,
 ) -> Result<Vec<T>, CommandError> {
-    let run_step = |(access, step): (MeshHandle, SetupStep)| async {
-        tokio::spawn(async move { access.run_step::<T>(step).await })
-            .await
-            .unwrap_or_else(|it| Err(CommandError::error(it)))
-    };
-    let results: Vec<_> = stream::iter(steps).map(run_step).buffered(CONCURRENCY).collect().await;
+    let run =
+        |call| async { tokio::spawn(call).await.unwrap_or_else(|it| Err(CommandError::error(it))) };
+    let results: Vec<_> = stream::iter(calls).map(run).buffered(CONCURRENCY).collect().await;
     let failures = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
     if let Some(first_failure) = failures.first() {
         let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain([hint]));

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_api::context::user_name;
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::health::LocalSetup;
 use baton_api::problem::{self, ProblemKind};
+use baton_api::settings::SnippetsRequest;
 use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
@@ -16,8 +18,8 @@ use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_traffic::site::snippets::{ConfigSnippets, SnippetTarget};
 
 use crate::options::global::GlobalOptions;
+use crate::provision::root;
 use crate::provision::servers::{self, ProvisionConfirmation};
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_offer, eprint_line, printable};
 
 /// Maximum number of other servers that are queried if the first one cannot read the snippets.
@@ -27,7 +29,6 @@ const FALLBACK_SERVERS_MAX: usize = 3;
 #[derive(Clone, Copy)]
 pub struct GroupSnippets<'a> {
     pub globals: &'a GlobalOptions,
-    pub mesh: &'a MeshHandle,
     pub status: &'a MeshStatus,
     pub group: &'a GroupName,
 }
@@ -81,23 +82,18 @@ impl GroupSnippets<'_> {
                 )));
             }
         }
-        self.mesh
-            .run_step(SetupStep::StoreLines {
-                group: self.group.clone(),
-                lines: ConfigSnippets::default(),
-                dry_run: true,
-            })
-            .await
+        let request =
+            SnippetsRequest { lines: Default::default(), dry_run: true, person: user_name() };
+        self.globals.client().set_lines(self.group, &request).await.map(drop)
     }
 
     /// Returns the snippets that are stored in the mesh, if any.
     pub async fn stored(self) -> Result<Option<ConfigSnippets>, CommandError> {
-        let Self { globals: shared, mesh, status, group } = self;
+        let Self { globals, status, group } = self;
         let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
             return Ok(None);
         };
-        let mut stored_snippets: Option<ConfigSnippets> =
-            mesh.run_step(SetupStep::StoredLines(group.clone())).await?;
+        let mut stored_snippets = root::stored_snippets(globals, group.clone()).await?;
         for name in view
             .settings
             .servers
@@ -106,9 +102,9 @@ impl GroupSnippets<'_> {
             .take(FALLBACK_SERVERS_MAX)
         {
             if stored_snippets.is_none()
-                && let Ok(server) = servers::connect(shared, name).await
+                && let Ok(server) = servers::connect(globals, name).await
             {
-                stored_snippets = server.run_step(SetupStep::StoredLines(group.clone())).await?;
+                stored_snippets = root::stored_snippets(&server, group.clone()).await?;
             }
         }
         let snippets = stored_snippets.ok_or_else(|| unreadable_error(group))?;
@@ -127,7 +123,7 @@ impl GroupSnippets<'_> {
         }
         let (group, mut snippets) = (self.group, self.stored().await?);
         let mut seen_paths = BTreeSet::new();
-        for (server, mut setup) in server_setups(self.mesh, self.status).await {
+        for (server, mut setup) in server_setups(self.globals, self.status).await {
             let mut paths = setup.lines.remove(group).unwrap_or_default();
             paths.retain(|path| {
                 SnippetTarget::parse_path(path).is_some_and(|(target, _)| targets.contains(&target))
@@ -181,10 +177,8 @@ impl GroupSnippets<'_> {
         paths: &[String],
         mut snippets: ConfigSnippets,
     ) -> Result<Option<ConfigSnippets>, CommandError> {
-        let mut server_snippets: ConfigSnippets = servers::connect(self.globals, server)
-            .await?
-            .run_step(SetupStep::LinesHere(self.group.clone()))
-            .await?;
+        let access = servers::connect(self.globals, server).await?;
+        let mut server_snippets = root::local_snippets(&access, self.group.clone()).await?;
         server_snippets.0.retain(|path, _| paths.contains(path));
         snippets.0.extend(server_snippets.0.clone());
         snippets.check().map_err(CommandError::refused)?;
@@ -197,7 +191,7 @@ impl GroupSnippets<'_> {
         )) {
             return Ok(None);
         }
-        store(self.mesh, self.group, snippets.clone()).await?;
+        store(self.globals, self.group, snippets.clone()).await?;
         eprint_line(&format!(
             "warning: copy {} from {server} into your directory of --lines, because that option replaces all lines. Servers in service are not changed now; for those that lack these files: {}",
             paths.join(", "),
@@ -215,12 +209,12 @@ fn unreadable_error(group: &GroupName) -> CommandError {
 }
 
 pub async fn store(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     group: &GroupName,
     snippets: ConfigSnippets,
 ) -> Result<(), CommandError> {
-    mesh.run_step(SetupStep::StoreLines { group: group.clone(), lines: snippets, dry_run: false })
-        .await
+    let request = SnippetsRequest { lines: snippets, dry_run: false, person: user_name() };
+    globals.client().set_lines(group, &request).await.map(drop)
 }
 
 pub fn is_unreachable(status: &MeshStatus, server: &str) -> bool {
@@ -228,8 +222,11 @@ pub fn is_unreachable(status: &MeshStatus, server: &str) -> bool {
 }
 
 /// Returns the current setup of each reachable server, and the last known setup of the others.
-pub async fn server_setups(mesh: &MeshHandle, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
-    let current_setups: BTreeMap<_, _> =
-        mesh.run_step(SetupStep::LocalSetups).await.unwrap_or_default();
+pub async fn server_setups(
+    globals: &GlobalOptions,
+    status: &MeshStatus,
+) -> BTreeMap<String, LocalSetup> {
+    let servers = globals.client().health().await.map(|it| it.nodes).unwrap_or_default();
+    let current_setups = servers.into_iter().map(|server| (server.node, server.local_setup));
     status.local_setups.clone().into_iter().chain(current_setups).collect_map()
 }

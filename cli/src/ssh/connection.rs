@@ -11,6 +11,7 @@ use std::time::Duration;
 use baton_api::exit::CommandError;
 use baton_api::wait::{block_until, require};
 use baton_files::access::{self, FileAccess};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::config::SshConfig;
@@ -120,25 +121,29 @@ impl SshMaster {
         ssh.arg("server").output().is_ok_and(|it| it.status.success())
     }
 
+    pub fn has_closed(&self) -> bool {
+        !matches!(self.master.lock().unwrap_or_else(PoisonError::into_inner).try_wait(), Ok(None))
+    }
+
     /// Returns whether the connection has closed. Waits up to [`MASTER_EXIT_TIMEOUT`] for that.
     pub fn is_lost(&self) -> bool {
+        block_until(MASTER_EXIT_TIMEOUT, || require(self.has_closed(), || ())).is_ok()
+    }
+
+    pub fn close(&self) {
         let mut master = self.master.lock().unwrap_or_else(PoisonError::into_inner);
-        block_until(MASTER_EXIT_TIMEOUT, || require(!matches!(master.try_wait(), Ok(None)), || ()))
-            .is_ok()
+        // On SIGTERM, `ssh` also stops its proxy command, and `runuser` forwards the signal. The
+        // calls fail if the process has already exited.
+        if matches!(master.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&master), Signal::TERM);
+            let _ = master.wait();
+        }
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
 impl Drop for SshMaster {
     fn drop(&mut self) {
-        let master = self.master.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // On SIGTERM, `ssh` also stops its proxy command, and `runuser` forwards the signal. The
-        // calls fail if the process has already exited.
-        if matches!(master.try_wait(), Ok(None)) {
-            let _ = rustix::process::kill_process(
-                rustix::process::Pid::from_child(master),
-                rustix::process::Signal::TERM,
-            );
-            let _ = master.wait();
-        }
+        self.close();
     }
 }

@@ -1,6 +1,7 @@
 //! Runs commands as root on other servers through the system's `ssh`, with the admin's keys, agent
 //! and configuration.
 
+mod channel;
 mod config;
 mod connection;
 pub mod login;
@@ -13,13 +14,15 @@ use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::net::SocketAddr;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
+use baton_api::client::ssh::SshChannel;
 use baton_api::exit::{CommandError, Exit};
 use baton_host::kernel::CAN_SERVE;
 use config::SshConfig;
 use connection::SshMaster;
 use login::Login;
-use serde::de::DeserializeOwned;
 use sudo::RootAccess;
 
 /// Keep `ssh` from prompting, and from trusting an unknown server.
@@ -36,6 +39,22 @@ pub const CONNECTION_FAILED_CODE: i32 = 255;
 /// needs.
 const ROOT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+const LOSS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The logins of this command, so that it logs in to no server twice.
+static SESSIONS: Mutex<Vec<SshSession>> = Mutex::new(Vec::new());
+
+/// Ends all logins of this command. Their control sockets would stay behind otherwise.
+pub fn log_out() {
+    let sessions = SESSIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    sessions.iter().filter_map(|it| it.connection.as_deref()).for_each(SshMaster::close);
+}
+
+/// Runs a call of the API from code that blocks.
+pub fn block_on<T>(call: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(call))
+}
+
 /// Rejects a destination that is empty, or that `ssh` would parse as an option.
 pub fn parse_destination(text: &str) -> Result<String, String> {
     match text.is_empty() || text.starts_with('-') {
@@ -44,16 +63,17 @@ pub fn parse_destination(text: &str) -> Result<String, String> {
     }
 }
 
-/// A login on a server, through which commands run as root.
-#[derive(Debug)]
+/// A login on a server, through which commands run as root. Clones share the login.
+#[derive(Clone, Debug)]
 pub struct SshSession {
     /// Name of the server in messages.
     pub host: String,
     pub login: Login,
-    config: SshConfig,
-    root: RootAccess,
+    config: Arc<SshConfig>,
+    root: Arc<RootAccess>,
     /// Connection that all commands share. If `None`, each command opens its own.
-    connection: Option<SshMaster>,
+    connection: Option<Arc<SshMaster>>,
+    channel: Arc<OnceLock<Arc<SshChannel>>>,
     /// Whether systemd reported baton's daemon as stopped at login.
     pub is_daemon_stopped: bool,
 }
@@ -100,8 +120,9 @@ impl SshSession {
             host: login.host.clone(),
             config: read_config(&login)?,
             login,
-            root: RootAccess::AlreadyRoot,
+            root: Arc::new(RootAccess::AlreadyRoot),
             connection: None,
+            channel: Arc::default(),
             is_daemon_stopped: false,
         };
         let result = remote.run_to_completion(
@@ -114,24 +135,58 @@ impl SshSession {
             .lines()
             .find_map(sudo::LoginProbe::parse_line)
             .unwrap_or_else(|| sudo::LoginProbe::from_stderr(&result.stderr));
-        remote.root = probe.root_access(&remote.login, false)?;
+        remote.root = Arc::new(probe.root_access(&remote.login, false)?);
         Ok(remote)
     }
 
-    /// Opens one connection that all commands share. On a terminal, `ssh` and `sudo` may prompt the
-    /// user.
+    /// Opens one connection that all commands share, unless it is open already. On a terminal,
+    /// `ssh` and `sudo` may prompt the user.
     pub fn open(login: Login) -> Result<Self, CommandError> {
+        let sessions = || SESSIONS.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_same = |it: &&Self| {
+            it.login.destination == login.destination && it.login.options() == login.options()
+        };
+        if let Some(open) = sessions().iter().filter(is_same).find(|it| !it.has_closed()) {
+            return Ok(open.clone());
+        }
         let config = read_config(&login)?;
         let (connection, probe) = tokio::task::block_in_place(|| SshMaster::open(&login, &config))?;
-        let root = probe.root_access(&login, connection::can_prompt())?;
-        Ok(Self {
+        let session = Self {
             host: login.host.clone(),
+            root: Arc::new(probe.root_access(&login, connection::can_prompt())?),
             login,
             config,
-            root,
-            connection: Some(connection),
+            connection: Some(Arc::new(connection)),
+            channel: Arc::default(),
             is_daemon_stopped: probe.is_daemon_stopped,
-        })
+        };
+        sessions().push(session.clone());
+        Ok(session)
+    }
+
+    /// Returns the name under which the user logs in.
+    pub fn user(&self) -> Option<&str> {
+        self.config.get("user")
+    }
+
+    fn has_closed(&self) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.has_closed())
+    }
+
+    /// Waits until the shared connection is lost.
+    pub async fn loss(&self) -> CommandError {
+        while !self.has_closed() {
+            tokio::time::sleep(LOSS_POLL_INTERVAL).await;
+        }
+        self.loss_error()
+    }
+
+    fn loss_error(&self) -> CommandError {
+        CommandError::error(format!(
+            "the connection to {} was lost. A build or a rollout that has begun goes on. To \
+             continue, repeat this command",
+            self.host
+        ))
     }
 
     /// Returns the password that `sudo` needs, if any, and prompts for it the first time.
@@ -153,28 +208,6 @@ impl SshSession {
     /// Runs a shell script as root.
     pub fn run(&self, script: &str, input: Input<'_>) -> Result<ScriptOutput, CommandError> {
         self.run_to_completion(self.as_root(script, false), self.sudo_password()?, input)
-    }
-
-    /// Runs `baton` as root with these arguments, and parses its JSON output.
-    pub fn run_json<T: DeserializeOwned>(
-        &self,
-        args: &str,
-        input: Input<'_>,
-    ) -> Result<T, CommandError> {
-        self.parse_response(&self.run(&format!("exec baton {args} -o json"), input)?)
-    }
-
-    fn parse_response<T: DeserializeOwned>(
-        &self,
-        result: &ScriptOutput,
-    ) -> Result<T, CommandError> {
-        if !result.succeeded {
-            return Err(result.to_error(&self.host));
-        }
-        // Parse from bytes, as `baton-api` does. `from_str` would compile a second copy of each
-        // deserializer.
-        let parsed = serde_json::from_slice(result.stdout.as_bytes());
-        parsed.map_err(|error| CommandError::unreadable_answer(format!("{}: {error}", self.host)))
     }
 
     /// Starts a shell script as root, with standard output and standard error piped for
@@ -218,16 +251,15 @@ impl SshSession {
         };
         let host = &self.host;
         if connection.is_lost() {
-            return Err(CommandError::error(format!(
-                "the connection to {host} was lost. A build or a rollout that has begun goes on. To continue, repeat this command"
-            )));
+            return Err(self.loss_error());
         }
         // The connection is alive, so find out whether a further session on it fails too.
         match capture_output(self.ssh("true", "-T"), None, Input::Empty)
             .is_ok_and(|probe| probe.status.code() == Some(CONNECTION_FAILED_CODE))
         {
             true => Err(CommandError::refused(format!(
-                "{host}: its sshd allows no second session on a connection. Set MaxSessions in its sshd_config to 3 or more"
+                "{host}: its sshd allows too few sessions on a connection. Set MaxSessions in its \
+                 sshd_config to 4 or more"
             ))),
             false => Ok(()),
         }
@@ -254,7 +286,7 @@ impl SshSession {
 
     fn ssh(&self, script: &str, tty_flag: &str) -> Command {
         let mut ssh = ssh();
-        ssh.args(self.connection.iter().flat_map(SshMaster::options))
+        ssh.args(self.connection.iter().flat_map(|it| it.options()))
             .args(BATCH_OPTIONS)
             .args(COMMON_OPTIONS)
             .args(self.config.missing_timeouts());
@@ -295,8 +327,9 @@ fn shell(script: &str) -> Command {
     shell
 }
 
-fn read_config(login: &Login) -> Result<SshConfig, CommandError> {
+fn read_config(login: &Login) -> Result<Arc<SshConfig>, CommandError> {
     SshConfig::read(login)
+        .map(Arc::new)
         .map_err(|error| CommandError::error(format!("{}: ssh cannot be run: {error}", login.host)))
 }
 

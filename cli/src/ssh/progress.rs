@@ -5,7 +5,6 @@ use std::process::{Child, Output, Stdio};
 
 use baton_api::exit::CommandError;
 use baton_provision::provisioning::PROGRESS_PREFIX;
-use serde::de::DeserializeOwned;
 
 use super::{Input, ScriptOutput, SshSession, shell, without_user};
 use crate::terminal::output::{eprint_line, single_line};
@@ -47,13 +46,34 @@ impl Write for ProgressFilter<'_> {
     }
 }
 
-fn finish(child: Child, prefix: &str) -> Result<Output, CommandError> {
-    let mut stdout = Vec::new();
+/// Writes the child's standard output to `stdout`, and waits for it to exit.
+fn finish(
+    child: Child,
+    prefix: &str,
+    stdout: &mut dyn Write,
+) -> Result<ScriptOutput, CommandError> {
     let mut filter = ProgressFilter { prefix, buffer: Vec::new(), line_start: 0 };
-    let status =
-        tokio::task::block_in_place(|| shell::forward_output(child, &mut stdout, &mut filter))
-            .map_err(CommandError::error)?;
-    Ok(Output { status, stdout, stderr: filter.buffer })
+    let status = tokio::task::block_in_place(|| shell::forward_output(child, stdout, &mut filter))
+        .map_err(CommandError::error)?;
+    Ok(ScriptOutput::from_output(&Output { status, stdout: Vec::new(), stderr: filter.buffer }))
+}
+
+/// Like [`finish`], for a script that runs on `server`.
+pub(super) fn forward(
+    server: &SshSession,
+    child: Child,
+    stdout: &mut dyn Write,
+) -> Result<ScriptOutput, CommandError> {
+    let output = finish(child, &format!("{}: ", without_user(&server.host)), stdout)?;
+    server.check_connection(output.status).map(|()| output)
+}
+
+fn with_stdout(
+    run: impl FnOnce(&mut dyn Write) -> Result<ScriptOutput, CommandError>,
+) -> Result<ScriptOutput, CommandError> {
+    let mut stdout = Vec::new();
+    let output = run(&mut stdout)?;
+    Ok(ScriptOutput { stdout: String::from_utf8_lossy(&stdout).into_owned(), ..output })
 }
 
 /// Like [`SshSession::run`], but prints progress lines while the script runs.
@@ -62,10 +82,7 @@ pub fn run(
     script: &str,
     input: Input<'_>,
 ) -> Result<ScriptOutput, CommandError> {
-    let output =
-        finish(server.start(script, input)?, &format!("{}: ", without_user(&server.host)))?;
-    server.check_connection(output.status)?;
-    Ok(ScriptOutput::from_output(&output))
+    with_stdout(|stdout| forward(server, server.start(script, input)?, stdout))
 }
 
 /// Like [`run`], on this server. The lines stay marked as progress, for a `baton` that runs this one.
@@ -74,14 +91,5 @@ pub fn run_local(script: &str, input: Input<'_>) -> Result<ScriptOutput, Command
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = super::start(command, None, input)
         .map_err(|error| CommandError::error(format!("sh: {error}")))?;
-    Ok(ScriptOutput::from_output(&finish(child, PROGRESS_PREFIX)?))
-}
-
-/// Like [`SshSession::run_json`], but prints progress lines while the command runs.
-pub fn run_json<T: DeserializeOwned>(
-    server: &SshSession,
-    args: &str,
-    input: &str,
-) -> Result<T, CommandError> {
-    server.parse_response(&run(server, &format!("exec baton {args} -o json"), Input::Text(input))?)
+    with_stdout(|stdout| finish(child, PROGRESS_PREFIX, stdout))
 }

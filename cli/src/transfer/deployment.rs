@@ -4,21 +4,21 @@
 use std::os::unix::process::ExitStatusExt as _;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
-use baton_api::view::{MeshStatus, PastRolloutView};
+use baton_api::view::MeshStatus;
 use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_mesh::trust::credential::{Rights, Scope};
 use baton_source::monorepo::may_build;
+use futures::TryFutureExt as _;
 use rustix::process::Signal;
-use serde_json::{Value, json};
 
 use super::upload;
 use crate::laptop::relay::RelayedCommand;
 use crate::laptop::{Laptop, site_check};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::provision::steps::SetupStep;
-use crate::ssh::{self, SshSession};
+use crate::provision::root;
+use crate::ssh::{SshSession, block_on};
 use crate::terminal::output::eprint_line;
 use crate::views::lost_commit;
 
@@ -56,17 +56,16 @@ pub async fn run(
         files.for_upload(&globals.client_context(), version, takes_plain, architecture).await?;
     let (mut server, will_build) = (laptop.connect()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
-    // Errors are ignored here. The relayed command reports a problem with the daemon or the group
-    // itself.
-    if (will_build || checkout.is_some())
-        && let Ok(status) = server.run_json::<MeshStatus>("status", ssh::Input::Empty)
+    let status = match will_build || checkout.is_some() {
+        true => Some(server.client().status().await?),
+        false => None,
+    };
+    // The relayed command reports a problem with the group itself.
+    if let Some(status) = status
         && let Ok(group) = group.clone().select_for(&status.groups, service.as_ref())
     {
         if let Some(checkout) = checkout
-            && let Ok(past_rollouts) = server.run_json::<Vec<PastRolloutView>>(
-                &format!("rollout list -g {group}"),
-                ssh::Input::Empty,
-            )
+            && let Ok(past_rollouts) = server.client().past_rollouts(&group).await
         {
             let finding = lost_commit::find(checkout, &past_rollouts).zip(status.group(&group));
             let problem =
@@ -74,12 +73,12 @@ pub async fn run(
             baton_api::problem::stop(&problem)?;
         }
         if will_build {
-            server = connect_to_builder(laptop, &status, &group)
+            server = connect_to_builder(globals, laptop, &status, &group)
                 .filter(|builder| !builder.is_daemon_stopped)
                 .unwrap_or(server);
         }
     }
-    let other_servers = laptop.other_publishers(&server);
+    let other_servers = laptop.other_publishers(globals, &server);
     let mut relay = upload(globals, &mut server, other_servers, source)?;
     relay.service.clone_from(&service);
     let upload_to_build = relay.upload.filter(|_| will_build);
@@ -91,7 +90,7 @@ pub async fn run(
             .signal()
             .is_some_and(|signal| [Signal::INT, Signal::TERM].map(Signal::as_raw).contains(&signal))
     }) {
-        cancel_build(&server, upload);
+        cancel_build(globals, &server, upload).await;
     }
     if is_real && status.success() {
         check_public_site(&server, &group, service.as_ref()).await;
@@ -106,7 +105,7 @@ async fn check_public_site(
     group: &GroupOption,
     service: Option<&ServiceName>,
 ) {
-    let Ok(status) = server.run_json::<MeshStatus>("status", ssh::Input::Empty) else { return };
+    let Ok(status) = server.client().status().await else { return };
     let Ok(group) = group.clone().select_for(&status.groups, service) else { return };
     let Some(url) = site_check::group_public_url(&status, &group) else { return };
     match site_check::check(group.as_str(), &url).await {
@@ -121,20 +120,17 @@ async fn check_public_site(
 
 /// Cancels the build job of an upload. Reconnects if necessary, because the signal may have killed
 /// the shared ssh connection too.
-fn cancel_build(server: &SshSession, upload: ChunkHash) {
-    let step = json!(SetupStep::CancelBuild(upload)).to_string();
-    let send_cancel =
-        |server: &SshSession| server.run_json::<()>("setup-step", ssh::Input::Text(&step));
-    if let Err(failed) =
-        send_cancel(server).or_else(|_| send_cancel(&SshSession::open(server.login.clone())?))
-    {
+async fn cancel_build(globals: &GlobalOptions, server: &SshSession, upload: ChunkHash) {
+    let cancel = || async {
+        root::cancel_build(&globals.on(&SshSession::open(server.login.clone())?), upload).await
+    };
+    if let Err(failed) = cancel().or_else(|_| cancel()).await {
         eprint_line(&format!("warning: the deployment may go on: {}", failed.message));
     }
 }
 
-fn can_sign_releases(server: &SshSession) -> bool {
-    let step = json!(SetupStep::OwnKey).to_string();
-    let key = server.run_json::<Option<(Value, Rights)>>("setup-step", ssh::Input::Text(&step));
+fn can_sign_releases(globals: &GlobalOptions, server: &SshSession) -> bool {
+    let key = block_on(root::own_key(&globals.on(server)));
     key.is_ok_and(|key| key.is_some_and(|(_, rights)| rights != Rights::for_commands(Scope::All)))
 }
 
@@ -145,9 +141,7 @@ impl Laptop {
         group: &GroupOption,
         service: Option<&ServiceName>,
     ) -> bool {
-        let status = self
-            .connect()
-            .and_then(|server| server.run_json::<MeshStatus>("status", ssh::Input::Empty));
+        let status = async { self.connect()?.client().status().await }.await;
         status.is_ok_and(|status| {
             let name = group.clone().select_for(&status.groups, service).ok();
             name.and_then(|name| status.group(&name))
@@ -161,29 +155,29 @@ impl Laptop {
         group: &GroupOption,
         service: Option<&ServiceName>,
     ) -> Result<Option<String>, CommandError> {
-        let server = self.connect()?;
-        let status = server.run_json::<MeshStatus>("status", ssh::Input::Empty)?;
-        let step =
-            json!(SetupStep::Architecture(group.clone().select_for(&status.groups, service)?));
-        server.run_json("setup-step", ssh::Input::Text(&step.to_string()))
+        let client = self.connect()?.client();
+        let group = group.clone().resolve_for(&client, service).await?;
+        baton_deploy::plan::server_architecture(&client, &group).await
     }
 
     /// Returns the servers besides `server` that can make a release. It connects to each only when
     /// the iterator reaches it.
     pub fn other_publishers<'a>(
         &'a self,
+        globals: &'a GlobalOptions,
         server: &SshSession,
     ) -> impl Iterator<Item = SshSession> + use<'a> {
         let host = server.host.clone();
         let logins = self.entry_logins().iter().filter(move |login| login.host != host);
         let servers = logins.filter_map(|login| SshSession::open(login.clone()).ok());
-        servers.filter(|server| !server.is_daemon_stopped && can_sign_releases(server))
+        servers.filter(|server| !server.is_daemon_stopped && can_sign_releases(globals, server))
     }
 }
 
 /// Connects to another server that builds for the group and can sign releases. Returns `None` if
 /// there is no such server with a working login. The sources then travel through the mesh.
 fn connect_to_builder(
+    globals: &GlobalOptions,
     laptop: &Laptop,
     status: &MeshStatus,
     group: &GroupName,
@@ -200,5 +194,5 @@ fn connect_to_builder(
     let logins = settings.servers.iter().map(|name| laptop.login_for(name));
     logins
         .filter(|login| laptop.hosts().contains(&login.host.as_str()))
-        .find_map(|login| SshSession::open(login).ok().filter(can_sign_releases))
+        .find_map(|login| SshSession::open(login).ok().filter(|it| can_sign_releases(globals, it)))
 }

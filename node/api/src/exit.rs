@@ -62,7 +62,7 @@ pub fn shell_exit_code(status: ExitStatus) -> ExitCode {
 }
 
 /// Error message with its exit code.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CommandError {
     /// Message that says what is wrong, and what to do.
     pub message: String,

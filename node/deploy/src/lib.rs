@@ -243,7 +243,7 @@ async fn fetch_checked(
 ) -> Result<ReleaseSource, CommandError> {
     let (version, takes_plain) =
         (options.version.as_ref(), plain::is_taken_by(context, &options.group));
-    let architecture = plan::server_architecture(context, &options.group);
+    let architecture = plan::server_architecture(&context.client, &options.group);
     let source = if context.client.remote().is_some() {
         files.for_upload(context, version, takes_plain, architecture).await?
     } else {

@@ -59,7 +59,7 @@ pub async fn preview(
                     context,
                     Some(group),
                     plain::is_taken_by(context, group),
-                    server_architecture(context, group),
+                    server_architecture(&context.client, group),
                 )
                 .await?;
             problems = source.problems(version.as_ref());
@@ -309,8 +309,8 @@ pub fn describe(plan: &RolloutPlan) -> String {
 
 /// Returns the CPU architecture that all servers of a group have.
 pub async fn server_architecture(
-    context: &ClientContext,
+    client: &ApiClient,
     group: &GroupName,
 ) -> Result<Option<String>, CommandError> {
-    Ok(fetch(&context.client, group, None).await?.architecture)
+    Ok(fetch(client, group, None).await?.architecture)
 }

@@ -73,7 +73,7 @@ fn interrupted_conversion_does_not_switch_back_and_its_repetition_finishes() {
         lab["lb1"].wait_for("baton status -o json | grep '\"state\":\"returning\"'");
         for server in servers {
             server.output(
-                "for pid in $(pgrep -f '^[^ ]*baton .*setup-step'); do kill -INT $pid; done",
+                "for pid in $(pgrep -f '^[^ ]*baton .*api-stdio'); do kill -INT $pid; done",
             );
         }
         conversion.join().unwrap()

@@ -1,7 +1,7 @@
 //! Repeats an adoption on the other servers of the group, and configures their balancer, over ssh.
 
+use crate::ssh::block_on;
 use baton_api::exit::CommandError;
-use baton_api::view::{MeshStatus, NodeView};
 use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::adoption::AdoptOptions;
 
@@ -48,14 +48,14 @@ impl RemoteServers {
     ) -> Result<(SshSession, Self), CommandError> {
         let mut hosts = arguments.with.clone();
         if hosts.is_empty() {
-            let entry_server = laptop.connect()?;
-            let mut nodes: Vec<NodeView> = entry_server.run_json("server list", Input::Empty)?;
+            let client = laptop.connect()?.client();
+            let mut nodes = block_on(client.nodes())?;
             nodes.retain(|node| {
                 node.role == MemberRole::Member && Some(&node.name) != arguments.balancer.as_ref()
             });
             // Put the server that the laptop relays to first, because it has a key to sign
             // releases.
-            let entry_name = entry_server.run_json::<MeshStatus>("status", Input::Empty)?.node;
+            let entry_name = block_on(client.status())?.node;
             nodes.sort_by_key(|it| Some(&it.name) != entry_name.as_ref());
             hosts.extend(nodes.into_iter().map(|it| it.name));
         }

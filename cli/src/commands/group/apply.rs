@@ -1,6 +1,6 @@
 //! `baton group apply`: replaces the settings of a group with those in a file.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::shell;
@@ -10,13 +10,11 @@ use super::change::{ApprovalOptions, ChangeProposal, ChangeSource, GroupChange};
 use super::consent::{has_work, join_names};
 use super::options::DocumentOptions;
 use super::submit::AppliedChange;
-use crate::laptop::relay;
 use crate::options::document;
 use crate::options::domain::{DomainOptions, SiteFileOptions};
 use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
 use crate::provision::settings::{fetch_group, warn_of_effects};
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{eprint_line, print_done};
 
 /// Give a group the settings of a file, as baton group show prints it. A key that the file leaves out gets its default.
@@ -41,21 +39,15 @@ pub async fn run(
     globals: &GlobalOptions,
     Arguments { file, dry_run, files, approval }: Arguments,
 ) -> CommandResult {
-    let mut document = document::read(if relay::is_relayed() { Path::new("-") } else { &file })?;
+    let mut document = document::read(&file)?;
     let site = DomainOptions::from(files);
     site.check_matches_document(&document)?;
     document.own_certificate &= !document.domains.is_empty();
-    let change = GroupChange {
-        is_default_server_implied: false,
-        group: document.name.clone(),
-        source: ChangeSource::File(Box::new(document)),
-        options: DocumentOptions::for_apply(site),
-        approval,
-    };
-    let mesh = MeshHandle::connect(globals)?;
+    let (group, options) = (document.name.clone(), DocumentOptions::for_apply(site));
+    let change = GroupChange::new(group, ChangeSource::File(Box::new(document)), options, approval);
     if dry_run {
-        let status = mesh.status().await?;
-        let proposal = change.propose(&mesh, &status).await?;
+        let status = globals.client().status().await?;
+        let proposal = change.propose(globals, &status).await?;
         warn(&proposal);
         let missing_balancers = status
             .group(&change.group)
@@ -77,7 +69,7 @@ pub async fn run(
         );
         return Ok(Exit::Done);
     }
-    change.run(globals, &mesh, async |change, applied| report(globals, change, applied).await).await
+    change.run(globals, async |change, applied| report(globals, change, applied).await).await
 }
 
 fn warn(proposal: &ChangeProposal) {

@@ -4,14 +4,14 @@
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_base::id::{GroupName, KeyId, NodeName};
+use baton_base::id::{GroupName, NodeName};
 use baton_mesh::trust::credential::{Rights, Scope};
 
 use crate::options::global::GlobalOptions;
+use crate::provision::root;
 use crate::provision::servers::{self, ProvisionTarget};
 use crate::provision::setup::server::replace_key;
 use crate::provision::setup::{ServerSetup, SetupOptions};
-use crate::provision::steps::{MeshHandle, SetupStep};
 
 /// Value of `--builder` that removes the group's builder.
 pub(super) const NO_BUILDER: &str = "none";
@@ -20,20 +20,18 @@ pub(super) const NO_BUILDER: &str = "none";
 /// mesh, or the connection to a new machine.
 pub(super) async fn log_in(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     group: &GroupName,
     host: &str,
 ) -> Result<(Option<ProvisionTarget>, Option<ServerSetup>), CommandError> {
-    let is_member = mesh.nodes().await?.iter().any(|it| it.name == host);
+    let is_member = globals.client().nodes().await?.iter().any(|it| it.name == host);
     Ok(match host.parse::<NodeName>() {
         Ok(name) if is_member => {
-            (servers::connect_members(globals, mesh, group, &[name]).await?.pop(), None)
+            (servers::connect_members(globals, group, &[name]).await?.pop(), None)
         }
         _ => (
             None,
             Some(
-                SetupOptions::connect_and_check(globals, mesh, vec![host.to_owned()], Vec::new())
-                    .await?,
+                SetupOptions::connect_and_check(globals, vec![host.to_owned()], Vec::new()).await?,
             ),
         ),
     })
@@ -42,10 +40,9 @@ pub(super) async fn log_in(
 /// Installs baton on a new builder, and lets it into the mesh.
 pub(super) async fn admit(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     setup: ServerSetup,
 ) -> Result<ProvisionTarget, CommandError> {
-    let added_server = setup.with_keys(false).add(globals, mesh).await?.pop();
+    let added_server = setup.with_keys(false).add(globals).await?.pop();
     let (name, access) =
         added_server.ok_or_else(|| CommandError::error("the builder has not joined the mesh"))?;
     Ok(ProvisionTarget { name: name.to_string(), access, needs_reload: false })
@@ -55,14 +52,13 @@ pub(super) async fn admit(
 /// its other rights.
 pub(super) async fn authorize(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     group: &GroupName,
     builder: &ProvisionTarget,
 ) -> Result<(), CommandError> {
-    let current_key: Option<(KeyId, Rights)> = builder.access.run_step(SetupStep::OwnKey).await?;
-    match (current_key, &builder.access) {
+    let current_key = root::own_key(&builder.access).await?;
+    match (current_key, &builder.access.server) {
         (Some((key, rights)), _) if !rights.services.is_empty() => {
-            if mesh.run_step(SetupStep::LetDeploy(key, group.clone())).await? {
+            if root::grant_deploy(globals, key, group.clone()).await? {
                 globals.print_progress(|| {
                     format!("{}: its key may deploy to {group}, too", builder.name)
                 });
@@ -70,13 +66,13 @@ pub(super) async fn authorize(
         }
         // A daemon signs releases only if its key file grants that right, so the key must be
         // replaced.
-        (current_key, MeshHandle::Ssh(server)) => {
+        (current_key, Some(server)) => {
             let groups = current_key.map_or_else(Scope::nothing, |(_, rights)| rights.groups);
             let rights = Rights {
                 groups,
                 ..Rights::deployer(Scope::All, Scope::Only([group.clone()].into()))
             };
-            replace_key(mesh, server, rights.clone()).await?;
+            replace_key(globals, server, rights.clone()).await?;
             globals.print_progress(|| {
                 baton_api::with_current_names(format!(
                     "{}: has a new key, which signs {rights}",
@@ -84,7 +80,7 @@ pub(super) async fn authorize(
                 ))
             });
         }
-        (_, MeshHandle::Local(_)) => {
+        (_, None) => {
             return Err(CommandError::refused(format!(
                 "this server signs no releases. Run this command on the server that founded the mesh. If that server is lost: {}",
                 suggest(Fix::recover())

@@ -1,8 +1,7 @@
 //! The steps of a group change that `create`, `set` and `apply` share.
 //!
 //! The machine on which the admin types the command has their ssh access. It asks for consent,
-//! provisions the servers, and cleans up at the end. In between, a server submits the change to the
-//! mesh and waits for it to take effect.
+//! provisions the servers, submits the change, waits for it to take effect, and cleans up.
 
 use std::collections::BTreeSet;
 
@@ -18,12 +17,10 @@ use baton_operations::preview::ChangePreview;
 use super::options::DocumentOptions;
 use super::policy_options::PolicyOptions;
 use super::submit::AppliedChange;
-use crate::laptop::relay::{self, RelayInput, RelayedCommand};
 use crate::options::domain::ListMerge;
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::ProvisionOptions;
 use crate::provision::snippets;
-use crate::provision::steps::{MeshHandle, SetupStep};
 
 /// Options by which a person agrees to a change.
 #[derive(Debug, clap::Args)]
@@ -33,9 +30,6 @@ pub struct ApprovalOptions {
     /// Let --yes also remove servers and balancers, close a port to which users come, and take a domain from another group. A file also needs it to remove a domain or a path of persist.
     #[arg(long)]
     pub allow_removal: bool,
-    /// Generation whose change the person has seen. A laptop passes it to the server.
-    #[arg(long, hide = true)]
-    pub seen_generation: Option<u64>,
 }
 
 /// The subcommand that requests a change, which determines how the new document is built.
@@ -59,8 +53,8 @@ pub struct GroupChange {
     pub source: ChangeSource,
     pub options: DocumentOptions,
     pub approval: ApprovalOptions,
-    /// Whether baton has added `--default-server` to the options.
-    pub is_default_server_implied: bool,
+    /// Generation of the document whose change the admin has seen.
+    pub seen_generation: Option<u64>,
 }
 
 /// The document before and after a change, with a preview of the change's effects.
@@ -78,7 +72,7 @@ impl GroupChange {
         options: DocumentOptions,
         approval: ApprovalOptions,
     ) -> Self {
-        Self { group, source, options, approval, is_default_server_implied: false }
+        Self { group, source, options, approval, seen_generation: None }
     }
 
     pub fn is_file(&self) -> bool {
@@ -110,10 +104,10 @@ impl GroupChange {
     /// Builds the new document, and asks the mesh for a preview of its effects.
     pub async fn propose(
         &self,
-        mesh: &MeshHandle,
+        globals: &GlobalOptions,
         status: &MeshStatus,
     ) -> Result<ChangeProposal, CommandError> {
-        let mut proposal = self.preview(mesh, status).await.map_err(|failed| CommandError {
+        let mut proposal = self.preview(globals, status).await.map_err(|failed| CommandError {
             message: self.in_own_terms(&failed.message),
             ..failed
         })?;
@@ -136,29 +130,28 @@ impl GroupChange {
 
     async fn preview(
         &self,
-        mesh: &MeshHandle,
+        globals: &GlobalOptions,
         status: &MeshStatus,
     ) -> Result<ChangeProposal, CommandError> {
         let DocumentView { document: before, generation, .. } =
-            mesh.run_step(SetupStep::Document(self.group.clone())).await?;
+            globals.client().document(&self.group).await?;
         let after = self.apply_to(&before)?;
         check_frontend(status.group(&self.group), &before, &after)?;
         let request = DocumentRequest::preview(after.clone(), generation);
-        let preview = mesh.run_step(SetupStep::Preview(Box::new(request))).await?;
+        let preview = globals.client().replace_document(&self.group, &request).await?;
         Ok(ChangeProposal { before, after, generation, preview })
     }
 
-    /// Makes the change. `report` runs on the server that submits it.
+    /// Makes the change. `report` prints its result.
     pub async fn run(
         mut self,
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
         report: impl AsyncFnOnce(&Self, AppliedChange) -> CommandResult,
     ) -> CommandResult {
         let needs_no_provisioning = !self.is_file() && !self.options.affects_servers();
-        let mut provisioned = match relay::is_relayed() || needs_no_provisioning {
+        let mut provisioned = match needs_no_provisioning {
             true => None,
-            false => Some(self.provision(globals, mesh).await?),
+            false => Some(self.provision(globals).await?),
         };
         // A new server is checked against the config snippets that the mesh stores, so store them
         // first. For a new group, that is possible only once the group exists.
@@ -167,26 +160,21 @@ impl GroupChange {
             provisioned.as_mut().and_then(|provisioned| provisioned.snippets.take()),
         );
         let mut store_snippets = async || {
-            if snippets.is_none() || mesh.status().await?.group(&group).is_none() {
+            if snippets.is_none() || globals.client().status().await?.group(&group).is_none() {
                 return Ok(());
             }
             let snippets = snippets.take().unwrap_or_default();
             let hash = (!snippets.0.is_empty()).then(|| snippets.hash());
-            snippets::store(mesh, &group, snippets).await?;
+            snippets::store(globals, &group, snippets).await?;
             hash.iter().for_each(|hash| globals.print_progress(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
             Ok::<_, CommandError>(())
         };
         store_snippets().await?;
-        let outcome = match mesh {
-            MeshHandle::Ssh(server) => self.relay_command()?.run(server).await,
-            MeshHandle::Local(_) => {
-                async { report(&self, self.submit(globals).await?).await }.await
-            }
-        };
+        let outcome = async { report(&self, self.submit(globals).await?).await }.await;
         let store_result = store_snippets().await;
         let outcome = outcome.and_then(|exit| store_result.map(|()| exit));
         match (provisioned, outcome.as_ref().map_or_else(|failed| failed.exit, |exit| *exit)) {
-            (Some(provisioned), Exit::Done) => self.clean_up(globals, mesh, provisioned).await?,
+            (Some(provisioned), Exit::Done) => self.clean_up(globals, provisioned).await?,
             // Warn now, because a repeated command cannot tell which servers have lost a role.
             (Some(provisioned), Exit::Paused) => {
                 provisioned.warn_about_leftovers("to remove it afterwards")
@@ -194,23 +182,6 @@ impl GroupChange {
             _ => {}
         }
         outcome
-    }
-
-    fn relay_command(&self) -> Result<RelayedCommand, CommandError> {
-        let generation_option = self
-            .approval
-            .seen_generation
-            .map(|generation| format!("--seen-generation={generation}"));
-        let relay = RelayedCommand::from_command_line()?
-            .with_option("--builder", self.options.builder.as_deref())
-            .with_extra_option(generation_option)
-            .with_extra_option(
-                self.is_default_server_implied.then(|| "--default-server".to_owned()),
-            );
-        Ok(match &self.source {
-            ChangeSource::File(document) => relay.with_input(RelayInput::Text(document.to_toml())),
-            _ => relay,
-        })
     }
 }
 

@@ -95,7 +95,7 @@ impl GroupChange {
                     .iter()
                     .for_each(|removal| eprint_line(&format!("warning: {removal}")));
             }
-            self.approval.seen_generation = self.is_file().then_some(proposal.generation);
+            self.seen_generation = self.is_file().then_some(proposal.generation);
             return Ok(confirm_options.confirmation(snippets));
         }
         eprint_line(&proposal.describe());
@@ -107,7 +107,7 @@ impl GroupChange {
                 "nothing was changed, because --yes alone takes nothing away. If the lines above are right, add --allow-removal",
             ));
         }
-        self.approval.seen_generation = Some(proposal.generation);
+        self.seen_generation = Some(proposal.generation);
         Ok(confirm_options.confirmation(snippets).with_prompt())
     }
 }

@@ -15,8 +15,8 @@ use crate::options::global::GlobalOptions;
 use crate::options::group::GroupArgument;
 use crate::provision::conversion;
 use crate::provision::queue::MaintenanceQueue;
+use crate::provision::root;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{eprint_line, print_done, printable};
 
 /// Let baton write the units of an adopted service, so that a second port, blue-green, runtimes and the workers of baton.toml work.
@@ -44,11 +44,8 @@ pub async fn run(
     globals: &GlobalOptions,
     Arguments { group, back, dry_run, yes }: Arguments,
 ) -> CommandResult {
-    let (mesh, target) = (
-        MeshHandle::connect(globals)?,
-        if back { ConversionTarget::Adopted } else { ConversionTarget::Written },
-    );
-    let status = mesh.status().await?;
+    let target = if back { ConversionTarget::Adopted } else { ConversionTarget::Written };
+    let status = globals.client().status().await?;
     let group = group.into_option().select(&status.groups)?;
     if status.group(&group).and_then(|view| view.rollout).is_some_and(|state| !state.is_finished())
     {
@@ -61,15 +58,15 @@ pub async fn run(
         });
     }
     let (mut queue, mut connections) =
-        (MaintenanceQueue::for_group(&mesh, &status, &group).await?, Vec::new());
+        (MaintenanceQueue::for_group(globals, &status, &group).await?, Vec::new());
     for server in &queue.plan.order {
         connections.push(servers::connect(globals, server).await?);
     }
-    let steps = connections.iter().map(|connection| {
-        (connection.clone(), SetupStep::ProposeConversion(group.clone(), target))
+    let calls = connections.iter().cloned().map(|connection| {
+        let group = group.clone();
+        async move { root::propose_conversion(&connection, group, target).await }
     });
-    let proposals: Vec<ConversionProposal> =
-        servers::run_on_all(steps.collect(), "Nothing was changed").await?;
+    let proposals = servers::run_on_all(calls.collect(), "Nothing was changed").await?;
     let mut plans = Vec::from_iter(
         queue
             .plan
@@ -134,10 +131,7 @@ pub async fn run(
             async move {
                 let (connection, proposal) = pending_server
                     .ok_or_else(|| CommandError::error(format!("{server} has had its turn")))?;
-                connection
-                    .run_step::<()>(SetupStep::Convert(group, target, Box::new(proposal)))
-                    .await
-                    .map_err(|failed| without_progress(&server, failed))?;
+                root::convert(&connection, group, target, proposal).await?;
                 Ok(format!("serves from {units}"))
             }
         })
@@ -148,7 +142,7 @@ pub async fn run(
     }
     if !back {
         let has_changed =
-            conversion::move_layout_to_group(&mesh, &group, &all_servers).await.map_err(|failed| {
+            conversion::move_layout_to_group(globals, &group, &all_servers).await.map_err(|failed| {
                 let message = format!(
                     "{group} runs in {units}, but its settings are not in the group yet: {}. Repeat this command",
                     failed.message
@@ -172,15 +166,4 @@ fn read_project_file(service: Option<&str>) -> Option<String> {
     let text = std::fs::read_to_string(SERVICE_FILE).ok()?;
     let table: toml::Table = text.parse().ok()?;
     table.get("service").is_none_or(|file_service| file_service.as_str() == service).then_some(text)
-}
-
-/// Strips the progress lines (about waiting for its turn to restart) that precede a server's error
-/// message.
-fn without_progress(server: &str, failed: CommandError) -> CommandError {
-    match failed.message.split_once("\nbaton: ") {
-        Some((_, cause)) => {
-            CommandError { message: format!("{server}: {cause}"), exit: failed.exit }
-        }
-        None => failed,
-    }
 }

@@ -13,7 +13,6 @@ use super::options::DocumentOptions;
 use super::submit::AppliedChange;
 use crate::options::global::GlobalOptions;
 use crate::provision::settings::{fetch_group, warn_of_effects};
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::print_done;
 
 /// Define a group for all its servers at once. Repeat the command to add to it.
@@ -45,11 +44,7 @@ pub async fn run(
     Arguments { group, options, approval }: Arguments,
 ) -> CommandResult {
     let change = GroupChange::new(group, ChangeSource::Create, options, approval);
-    change
-        .run(globals, &MeshHandle::connect(globals)?, async |change, applied| {
-            report(globals, change, applied).await
-        })
-        .await
+    change.run(globals, async |change, applied| report(globals, change, applied).await).await
 }
 
 async fn report(

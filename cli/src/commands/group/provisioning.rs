@@ -25,7 +25,6 @@ use crate::options::group::{NEW_GROUP_HINT, other_service};
 use crate::provision::removal::undo_on_servers;
 use crate::provision::servers::{self, ProvisionTarget, fetch_certificate};
 use crate::provision::snippets::{GroupSnippets, is_unreachable};
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::eprint_line;
 
 /// A change that the admin has confirmed, and for which the servers are provisioned.
@@ -98,20 +97,22 @@ impl GroupChange {
     pub async fn provision(
         &mut self,
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
     ) -> Result<ProvisionedChange, CommandError> {
-        let (snippets, status, group) =
-            (self.options.site.files.lines.read()?, mesh.status().await?, &self.group.clone());
+        let (snippets, status, group) = (
+            self.options.site.files.lines.read()?,
+            globals.client().status().await?,
+            &self.group.clone(),
+        );
         // Leave the builder out of the proposal, because a new machine gets its name only when it
         // joins.
         let new_builder_host = self.options.builder.take_if(|host| {
             host != builder::NO_BUILDER && self.approval.consent.should_provision()
         });
-        let mut proposal = self.propose(mesh, &status).await?;
+        let mut proposal = self.propose(globals, &status).await?;
         self.check_project(&proposal, &status)?;
         if self.needs_default_site(&proposal, &status) {
-            (self.options.default_server, self.is_default_server_implied) = (Some(true), true);
-            proposal = self.propose(mesh, &status).await?;
+            self.options.default_server = Some(true);
+            proposal = self.propose(globals, &status).await?;
         }
         let ChangeProposal { before, after, preview, .. } = &proposal;
         let mut blueprint = GroupBlueprint {
@@ -126,7 +127,7 @@ impl GroupChange {
                 .any(|removal| matches!(removal, RemovedItem::TakenDomain(..))),
             ..GroupBlueprint::default()
         };
-        let group_snippets = GroupSnippets { globals, mesh, status: &status, group };
+        let group_snippets = GroupSnippets { globals, status: &status, group };
         if let Some(given_snippets) = &snippets {
             group_snippets.check(&blueprint, given_snippets).await?;
         }
@@ -135,7 +136,7 @@ impl GroupChange {
         let mut confirmation =
             self.prepare_confirmation(&proposal, snippets.as_ref())?.accepting(&given_activation);
         if proposal.generation > 0 {
-            confirmation.pin_generation(mesh, group, proposal.generation);
+            confirmation.pin_generation(globals.client(), group, proposal.generation);
         }
         let new_builder_host = new_builder_host.or_else(|| {
             after
@@ -205,7 +206,7 @@ impl GroupChange {
             blueprint.certificate =
                 fetch_certificate(globals, group, reachable_balancers.iter()).await;
         }
-        let mut servers = self.log_in(globals, mesh, &roles).await?;
+        let mut servers = self.log_in(globals, &roles).await?;
         // The existing builder needs provisioning again only if the group's kind is given or
         // changes.
         let current_builder = after
@@ -214,7 +215,7 @@ impl GroupChange {
             .filter(|_| self.options.kind.is_some() || after.kind != before.kind)
             .map(NodeName::as_str);
         let (mut builder, new_builder) = match new_builder_host.as_deref().or(current_builder) {
-            Some(host) => builder::log_in(globals, mesh, group, host).await?,
+            Some(host) => builder::log_in(globals, group, host).await?,
             None => (None, None),
         };
         let request_for = |server: &ProvisionTarget, builder: Option<&ProvisionTarget>| {
@@ -239,7 +240,7 @@ impl GroupChange {
             confirmation
                 .confirm_in_advance(members, (&new_builder, &builder_requests), None)
                 .await?;
-            builder = Some(builder::admit(globals, mesh, new_builder).await?);
+            builder = Some(builder::admit(globals, new_builder).await?);
         }
         servers.extend(
             builder
@@ -254,7 +255,7 @@ impl GroupChange {
         )
         .await?;
         if let Some(builder) = builder.filter(|_| new_builder_host.is_some()) {
-            builder::authorize(globals, mesh, group, &builder).await?;
+            builder::authorize(globals, group, &builder).await?;
             self.options.builder = Some(builder.name);
         }
         Ok(ProvisionedChange { proposal, snippets })
@@ -359,13 +360,12 @@ impl GroupChange {
     async fn log_in(
         &self,
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
         roles: &BTreeMap<NodeName, GroupRole>,
     ) -> Result<Vec<ProvisionTarget>, CommandError> {
         let members = Vec::from_iter(
             roles.iter().filter(|(_, role)| role.serves).map(|(name, _)| name.clone()),
         );
-        let mut servers = servers::connect_members(globals, mesh, &self.group, &members).await?;
+        let mut servers = servers::connect_members(globals, &self.group, &members).await?;
         for name in roles.keys().filter(|name| !members.contains(name)).map(NodeName::to_string) {
             let access = servers::connect(globals, &name).await.map_err(|failed| CommandError {
                 message: format!(
@@ -386,7 +386,6 @@ impl GroupChange {
     pub async fn clean_up(
         &self,
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
         provisioned: ProvisionedChange,
     ) -> Result<(), CommandError> {
         let proposal = &provisioned.proposal;
@@ -402,7 +401,7 @@ impl GroupChange {
         if servers_losing_roles.is_empty() && !has_site_moved {
             return Ok(());
         }
-        let status = mesh.status().await?;
+        let status = globals.client().status().await?;
         undo_on_servers(
             globals,
             &status,
@@ -417,7 +416,7 @@ impl GroupChange {
                 .filter(|name| has_site_moved && !is_unreachable(&status, name.as_str()))
                 .cloned(),
         );
-        let servers = servers::connect_members(globals, mesh, group, &site_servers)
+        let servers = servers::connect_members(globals, group, &site_servers)
             .await?
             .into_iter()
             .map(|server| ProvisionTarget { needs_reload: false, ..server });

@@ -16,12 +16,10 @@ use baton_base::id::GroupName;
 use baton_base::level::Level;
 use serde_json::json;
 
-use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::provision::removal::{is_system_node, undo_on_servers};
 use crate::provision::settings::fetch_group;
 use crate::provision::snippets::server_setups;
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{confirm_explicitly, print_done};
 
 /// How long to wait for the servers to stop the service. By default, a service has 10 s to exit,
@@ -45,20 +43,20 @@ pub struct Arguments {
 
 /// Removes the group from the mesh, and then undoes its provisioning on the servers.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    // Only remove the group from the mesh if a laptop has relayed this command and does the cleanup
-    // itself, or if this node is not the one that is installed on the system.
-    if relay::is_relayed() || (globals.laptop.is_none() && !is_system_node(globals)) {
+    // Only the node that is installed on the system has anything to undo.
+    if !is_system_node(globals) {
         return remove_from_mesh(globals, arguments).await;
     }
-    let (mesh, group) = (MeshHandle::connect(globals)?, arguments.group.clone());
-    let status = mesh.status().await?;
+    let group = arguments.group.clone();
+    let status = globals.client().status().await?;
     // Collect the servers to clean up: those with leftovers of the group or a follower that deploys
     // to it, its members, its balancers and its builder.
-    let mut setups_with_group = server_setups(&mesh, &status).await;
+    let mut setups_with_group = server_setups(globals, &status).await;
     setups_with_group.retain(|_, setup| {
         setup.removed_groups.contains(&group) || setup.follows.contains_key(&group)
     });
-    let members = mesh
+    let members = globals
+        .client()
         .nodes()
         .await?
         .into_iter()
@@ -78,18 +76,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     let is_already_removed =
         status.group(&group).is_none() && !status.uncleared.contains_key(group.as_str());
-    let exit = match &mesh {
-        // An earlier command has removed the group, so only the cleanup remains.
-        _ if is_already_removed && !servers_to_clean.is_empty() => {
-            print_done(
-                globals.output,
-                json!({"group": group, "servers": [], "not_stopped": []}),
-                &format!("{group} was removed earlier"),
-            );
-            Exit::Done
-        }
-        MeshHandle::Ssh(server) => RelayedCommand::from_command_line()?.run(server).await?,
-        MeshHandle::Local(_) => remove_from_mesh(globals, arguments).await?,
+    // If an earlier command has removed the group, only the cleanup remains.
+    let exit = if is_already_removed && !servers_to_clean.is_empty() {
+        print_done(
+            globals.output,
+            json!({"group": group, "servers": [], "not_stopped": []}),
+            &format!("{group} was removed earlier"),
+        );
+        Exit::Done
+    } else {
+        remove_from_mesh(globals, arguments).await?
     };
     if exit == Exit::Done {
         undo_on_servers(globals, &status, &group, &servers_to_clean).await;

@@ -26,7 +26,6 @@ use crate::options::group::GroupOption;
 use crate::provision::settings::{
     SettingsRolloutOptions, fetch_group, retry_command, warn_of_effects,
 };
-use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{eprint_line, show};
 use crate::views::groups::groups_table;
 
@@ -88,14 +87,8 @@ impl SetArguments {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandResult {
-    let (mesh, group_option) =
-        (MeshHandle::connect(globals)?, GroupOption { group: arguments.group.or(arguments.named) });
-    let group = match &mesh {
-        MeshHandle::Ssh(_) if group_option.group.is_none() => {
-            group_option.select(&mesh.status().await?.groups)?
-        }
-        _ => group_option.resolve(&globals.client()).await?,
-    };
+    let group_option = GroupOption { group: arguments.group.or(arguments.named) };
+    let group = group_option.resolve(&globals.client()).await?;
     let policy = arguments.policy;
     // This also refuses wrong values before anything is changed.
     let freeze = policy.applied_to(PolicyTable::default())?.freeze;
@@ -144,7 +137,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
                 }
             }
         };
-    change.run(globals, &mesh, report).await
+    change.run(globals, report).await
 }
 
 fn warn_about_past_windows(globals: &GlobalOptions, freeze: &[FreezeWindow]) {

@@ -1,5 +1,4 @@
-//! Submits a group change to the mesh, and waits for it to take effect. This part of the command
-//! runs on a server.
+//! Submits a group change to the mesh, and waits for it to take effect.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +53,7 @@ impl GroupChange {
             let DocumentView { document: before, generation, .. } = client.document(group).await?;
             let after = self.apply_to(&before)?;
             check_frontend(view.as_ref(), &before, &after)?;
-            let generation = self.approval.seen_generation.unwrap_or(generation);
+            let generation = self.seen_generation.unwrap_or(generation);
             self.replace_document(globals, before, after, generation).await
         })
         .await?;

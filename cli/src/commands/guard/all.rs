@@ -10,7 +10,7 @@ use std::time::Duration;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
+use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_api::wait::{Unmet, block_until};
 use baton_operations::guard_outcome::GuardOutcome;
 use serde_json::json;
@@ -22,8 +22,7 @@ use crate::laptop::relay::RelayedCommand;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::provision::queue::MaintenanceQueue;
-use crate::provision::steps::MeshHandle;
-use crate::ssh::{Input, SshSession};
+use crate::ssh::{Input, SshSession, block_on};
 use crate::terminal::output::{eprint_line, print_done, printable};
 
 /// How long a server may take to boot and get its services ready.
@@ -41,10 +40,10 @@ struct GuardRun {
 
 pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResult {
     let laptop = globals.laptop.as_ref().ok_or_else(|| CommandError::refused("--all works from a laptop, which has a login on each server: baton connect USER@SERVER"))?;
-    let mesh = MeshHandle::connect(globals)?;
-    let status = mesh.status().await?;
+    let globals = &globals.connect()?;
+    let status = globals.client().status().await?;
     let group = GroupOption { group: arguments.group.clone() }.select(&status.groups)?;
-    let mut queue = MaintenanceQueue::for_group(&mesh, &status, &group).await?;
+    let mut queue = MaintenanceQueue::for_group(globals, &status, &group).await?;
     let progress = GuardProgress::load(&format!(
         "{:?}{}",
         (&status.mesh, &laptop.directory, &group, arguments.if_required, &arguments.command),
@@ -203,7 +202,7 @@ impl GuardRun {
     /// boot id.
     fn await_return(&mut self) -> Result<String, CommandError> {
         block_until(REBOOT_TIMEOUT, || {
-            let blocker = match self.server.run_json::<MeshStatus>("status", Input::Empty) {
+            let blocker = match block_on(self.server.client().status()) {
                 Ok(status) => match status.maintenance.iter().find(|it| it.node == self.name) {
                     Some(maintenance) => maintenance.to_string(),
                     // Only the leader reports which servers are unreachable, so this status is the

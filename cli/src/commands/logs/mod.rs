@@ -7,7 +7,6 @@ mod since;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::output::OutputQuery;
 use baton_api::request::LogTailQuery;
-use baton_api::view::NodeView;
 use baton_base::id::GroupName;
 use baton_host::site::SiteKind;
 use baton_service::adopted::changes::local_config;
@@ -163,11 +162,7 @@ async fn run_from_laptop(
     };
     if !host.contains('@') {
         let entry_server = laptop.connect()?;
-        if entry_server
-            .run_json::<Vec<NodeView>>("server list", Input::Empty)?
-            .iter()
-            .any(|it| it.name == *host && it.connected)
-        {
+        if entry_server.client().nodes().await?.iter().any(|it| it.name == *host && it.connected) {
             return RelayedCommand::from_command_line()?.run(&entry_server).await;
         }
     }

@@ -11,7 +11,7 @@ use baton_source::project::setup::{self, free_name};
 
 use crate::laptop::{Laptop, projects};
 use crate::options::global::GlobalOptions;
-use crate::provision::steps::{MeshHandle, SetupStep};
+use crate::provision::root;
 
 const RERUN_HINT: &str = "Then baton new --dry-run prints these lines with your servers";
 
@@ -68,12 +68,11 @@ impl ProjectContext {
             ));
             return Ok(());
         }
-        let mesh = {
-            let mut globals = globals.clone();
-            globals.laptop.clone_from(&laptop);
-            MeshHandle::connect(&globals)?
-        };
-        let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
+        let mut globals = globals.clone();
+        globals.laptop.clone_from(&laptop);
+        let globals = &globals.connect()?;
+        let (status, mut nodes) =
+            (globals.client().status().await?, globals.client().nodes().await?);
         nodes.sort_by_key(|node| node.id != status.id);
         let root_prefix = |name: &str| match &laptop {
             Some(laptop) => {
@@ -87,7 +86,7 @@ impl ProjectContext {
                 .iter()
                 .map(|node| (node.name.clone(), root_prefix(&node.name)))
                 .collect_map(),
-            listening_ports: mesh.run_step(SetupStep::ListeningPorts).await?,
+            listening_ports: root::listening_ports(globals).await?,
             nodes,
             groups: status.groups,
             options: String::new(),

@@ -93,7 +93,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                         .await?,
                     laptop.connect()?,
                 );
-                let other_servers = laptop.other_publishers(&server);
+                let other_servers = laptop.other_publishers(globals, &server);
                 return transfer::upload(globals, &mut server, other_servers, source)?
                     .run(&server)
                     .await;
@@ -105,7 +105,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             };
             let architecture = async {
                 let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
-                plan::server_architecture(&context, &name).await
+                plan::server_architecture(&context.client, &name).await
             };
             let source = files.fetch(&context, None, takes_plain, architecture).await?;
             source.check(&context, version.as_ref())?;

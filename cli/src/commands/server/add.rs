@@ -9,13 +9,11 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
 use baton_api::requirements::RequirementsRequest;
-use baton_api::settings::SettingsEffects;
 use baton_api::shell::suggest;
 use baton_base::id::{GroupName, NodeName};
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use serde_json::json;
 
-use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::value::WAIT_TIMEOUT;
@@ -23,7 +21,6 @@ use crate::provision::servers::{self, ProvisionOptions, ProvisionTarget};
 use crate::provision::settings::{await_joined, await_serving, find_group, warn_of_effects};
 use crate::provision::setup::SetupOptions;
 use crate::provision::snippets::GroupSnippets;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::{parse_destination, without_user};
 use crate::terminal::output::{eprint_line, print_done};
 
@@ -60,30 +57,13 @@ pub struct Arguments {
     /// the one for its system and CPU.
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
-    /// Port with which a laptop defines a group that only its servers describe.
-    #[arg(long, hide = true)]
-    model_port: Option<u16>,
-    /// Servers of the group that a laptop has changed by --like, and whose service must restart.
-    #[arg(long, hide = true, value_delimiter = ',')]
-    changed: Vec<NodeName>,
 }
 
 pub async fn run(
     globals: &GlobalOptions,
-    Arguments {
-        hosts,
-        group,
-        like,
-        consent,
-        as_is,
-        separate_files,
-        package,
-        model_port,
-        mut changed,
-    }: Arguments,
+    Arguments { hosts, group, like, consent, as_is, separate_files, package }: Arguments,
 ) -> CommandResult {
-    let mesh = MeshHandle::connect(globals)?;
-    let status = mesh.status().await?;
+    let status = globals.client().status().await?;
     let group = &group.select(&status.groups)?;
     let view = find_group(status.groups.clone(), group)?;
     let settings = view.settings.clone();
@@ -91,8 +71,7 @@ pub async fn run(
         Some(server) => Some(servers::fetch_model(globals, group, &server).await?),
         None => None,
     };
-    let port =
-        model.as_ref().and_then(|it| it.port).or(model_port).filter(|_| settings.port.is_none());
+    let port = model.as_ref().and_then(|it| it.port).filter(|_| settings.port.is_none());
     if !settings.defined && port.is_none() {
         return Err(CommandError::refused(format!(
             "only the node.toml of each server describes {group}, so a new one would not know how to run it. To copy that from a server, \
@@ -100,14 +79,13 @@ pub async fn run(
             suggest(Fix::create_group(group).option("--port", "PORT"))
         )));
     }
-    let nodes = mesh.nodes().await?;
+    let nodes = globals.client().nodes().await?;
     let serves_already = |host: &String| {
         let name = without_user(host);
         settings.servers.contains(name) && !view.held.contains_key(name)
     };
-    // If the command is relayed, the laptop has already printed this warning.
-    if !separate_files && !relay::is_relayed() && !hosts.iter().all(serves_already) {
-        warn_of_local_data(&mesh, group, !as_is).await?;
+    if !separate_files && !hosts.iter().all(serves_already) {
+        warn_of_local_data(globals, group, !as_is).await?;
     }
     let (member_hosts, new_hosts): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
@@ -122,19 +100,19 @@ pub async fn run(
         GroupBlueprint { settings: settings.clone(), template: model, ..GroupBlueprint::default() };
     blueprint.settings.port = settings.port.or(port);
     if consent.should_provision() {
-        let group_snippets = GroupSnippets { globals, mesh: &mesh, status: &status, group };
+        let group_snippets = GroupSnippets { globals, status: &status, group };
         blueprint.snippets =
             group_snippets.for_new_servers(&blueprint.snippet_targets(role), &confirmation).await?;
     }
     let request = blueprint.request(group, role);
     let needs_provisioning = consent.should_provision() && request.needs_provisioning();
     let mut targets = if needs_provisioning {
-        servers::connect_members(globals, &mesh, group, &servers).await?
+        servers::connect_members(globals, group, &servers).await?
     } else {
         Vec::new()
     };
     if let Some(first_new_host) = new_hosts.first().cloned() {
-        let setup = SetupOptions::connect_and_check(globals, &mesh, new_hosts, package).await?;
+        let setup = SetupOptions::connect_and_check(globals, new_hosts, package).await?;
         if needs_provisioning {
             let members = targets.iter().map(|server| (server.clone(), request.clone())).collect();
             confirmation
@@ -143,14 +121,13 @@ pub async fn run(
         }
         let gives_key = crate::provision::deployers::confirm_new_key(
             globals,
-            &mesh,
             &first_new_host,
             None,
             consent.given.yes,
         )
         .await;
         let mut new_targets = Vec::new();
-        for (name, access) in setup.add(globals, &mesh).await? {
+        for (name, access) in setup.add(globals).await? {
             let is_in_group = settings.servers.contains(name.as_str());
             new_targets.push(ProvisionTarget {
                 name: name.to_string(),
@@ -159,29 +136,16 @@ pub async fn run(
             });
             servers.push(name);
         }
-        crate::provision::deployers::grant_key_or_hint(globals, &mesh, &new_targets, gives_key)
-            .await?;
+        crate::provision::deployers::grant_key_or_hint(globals, &new_targets, gives_key).await?;
         targets.extend(new_targets);
     }
     let members =
         targets.iter().filter(|target| target.needs_reload && blueprint.template.is_some());
     let members = Vec::from_iter(members.filter_map(|target| target.name.parse().ok()));
-    if needs_provisioning
-        && servers::provision(globals, targets, |_| request.clone(), confirmation).await?
-    {
-        changed = members;
-    }
-    if let MeshHandle::Ssh(server) = &mesh {
-        let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
-        let args = ["server", "add", &names, "-g", group.as_str(), globals.output.as_flag()]
-            .map(str::to_owned);
-        let flags = [as_is.then_some("--as-is"), separate_files.then_some("--separate-files")];
-        let args = args.into_iter().chain(flags.into_iter().flatten().map(str::to_owned));
-        let args = args.chain(changed.iter().map(|server| format!("--changed={server}")));
-        return RelayedCommand::new(args.chain(port.map(|it| format!("--model-port={it}"))))
-            .run(server)
-            .await;
-    }
+    let is_provisioned = needs_provisioning
+        && servers::provision(globals, targets, |_| request.clone(), confirmation).await?;
+    // Servers of the group that `--like` has changed, and whose service must restart.
+    let changed: Vec<NodeName> = if is_provisioned { members } else { Vec::new() };
     if !as_is {
         check_alike(globals, group, &servers).await?;
     }
@@ -253,11 +217,11 @@ async fn restart(
 
 /// Warns that a new server will not have the files that are stored on the group's only server.
 async fn warn_of_local_data(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     group: &GroupName,
     withholds_traffic: bool,
 ) -> Result<(), CommandError> {
-    let effects: SettingsEffects = mesh.run_step(SetupStep::Effects(group.clone())).await?;
+    let effects = globals.client().effects(group).await?;
     if effects.local_data.is_empty() {
         return Ok(());
     }

@@ -15,9 +15,9 @@ use crate::options::domain::{DomainOptions, ListMerge};
 use crate::options::external_balancer::ExternalBalancerOptions;
 use crate::options::global::GlobalOptions;
 use crate::provision::removal;
+use crate::provision::root;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
 use crate::provision::settings::fetch_group;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_explicitly, eprint_line, print_done};
 
 /// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.
@@ -131,9 +131,7 @@ pub async fn run(
     let given_snippets = site.files.lines.read()?;
     let snippets = match given_snippets.clone() {
         None if !settings.lines.is_empty() => {
-            let stored_snippets: Option<_> = MeshHandle::Local(globals.clone())
-                .run_step(SetupStep::StoredLines(group.clone()))
-                .await?;
+            let stored_snippets = root::stored_snippets(globals, group.clone()).await?;
             if stored_snippets.is_none() {
                 eprint_line(&format!(
                     "warning: this server cannot read your own lines for {group} before it is in the group. Add --lines, or repeat this command then"
@@ -181,7 +179,7 @@ pub async fn run(
     }
     let local_target = ProvisionTarget {
         name: "this server".to_owned(),
-        access: MeshHandle::Local(globals.clone()),
+        access: globals.clone(),
         needs_reload: true,
     };
     let changed = servers::provision(

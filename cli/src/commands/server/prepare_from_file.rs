@@ -10,16 +10,16 @@ use baton_balancer::domains::SiteGrant;
 use baton_base::id::NodeName;
 use baton_document::GroupDocument;
 use baton_provision::provisioning::undo::RemainingRoles;
-use baton_provision::provisioning::{GroupBlueprint, GroupRole, PlanSummary, ProvisionRequest};
+use baton_provision::provisioning::{GroupBlueprint, GroupRole, ProvisionRequest};
 use serde_json::json;
 
 use crate::options::document::outdated_file_error;
 use crate::options::domain::DomainOptions;
 use crate::options::global::GlobalOptions;
 use crate::provision::removal::{describe_kept, local_roles, undo_local};
+use crate::provision::root;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
 use crate::provision::settings::await_joined;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{eprint_line, print_done};
 
 pub struct PrepareFromFile {
@@ -53,10 +53,8 @@ impl PrepareFromFile {
             (SiteGrant::load(group).map_err(CommandError::error)?, site.files.lines.read()?);
         self.check_removal(grant.as_ref(), role)?;
         self.check_change(globals).await?;
-        let (confirmation, local_mesh) = (
-            self.consent.confirmation(snippets.as_ref()).accepting(&document.activation()),
-            MeshHandle::Local(globals.clone()),
-        );
+        let confirmation =
+            self.consent.confirmation(snippets.as_ref()).accepting(&document.activation());
         let blueprint = GroupBlueprint {
             settings: SettingsView::for_provisioning(document),
             snippets,
@@ -92,8 +90,7 @@ impl PrepareFromFile {
             ..blueprint.request(group, role)
         };
         if self.dry_run {
-            let mut plan: PlanSummary =
-                local_mesh.run_step(SetupStep::Plan(Box::new(request))).await?;
+            let mut plan = root::plan(globals, request).await?;
             plan.changes.extend(
                 has_leftovers.then(|| format!("remove the site that {group} no longer has here")),
             );
@@ -110,7 +107,7 @@ impl PrepareFromFile {
         // that yet: it joins when the group change that names it is submitted.
         let server = ProvisionTarget {
             name: local_name.to_string(),
-            access: local_mesh,
+            access: globals.clone(),
             needs_reload: current_roles.is_some_and(|roles| roles.service) || role.builds,
         };
         let changed =

@@ -6,7 +6,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::health::LocalSetup;
 use baton_api::shell::suggest;
-use baton_api::view::{Deployers, MeshStatus, NodeView, ServerRoles};
+use baton_api::view::{MeshStatus, NodeView};
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_mesh::trust::certificate::MemberRole;
@@ -17,12 +17,12 @@ use serde_json::json;
 
 use crate::options::global::GlobalOptions;
 use crate::provision::replacement::{RoleAssignment, open_permit_hint, remove_dead_server};
+use crate::provision::root;
 use crate::provision::servers::fetch_certificate;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionConfirmation, ProvisionTarget};
 use crate::provision::setup::SetupOptions;
 use crate::provision::setup::server::replace_key;
 use crate::provision::snippets::GroupSnippets;
-use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::{parse_destination, without_user};
 use crate::terminal::output::{eprint_line, print_done, printable, show};
 
@@ -72,10 +72,10 @@ async fn replace_over_ssh(
     name: &NodeName,
     Arguments { node, machine, consent, package }: Arguments,
 ) -> Result<(), CommandError> {
-    let (mesh, host) = (MeshHandle::connect(globals)?, machine.unwrap_or(node));
-    let (status, nodes) = (mesh.status().await?, mesh.nodes().await?);
+    let host = machine.unwrap_or(node);
+    let (status, nodes) = (globals.client().status().await?, globals.client().nodes().await?);
     let existing_node = nodes.iter().find(|it| it.name == name.as_str());
-    let roles = mesh.run_step::<ServerRoles>(SetupStep::Roles(name.clone())).await;
+    let roles = globals.client().roles(name).await;
     let roles = roles.map_err(|failed| match existing_node.map(|it| check_dead(&status, it)) {
         Some(Err(alive_error)) => alive_error,
         // An unknown name that looks like an address is probably the new machine, given without the
@@ -92,13 +92,12 @@ async fn replace_over_ssh(
     })?;
     let setup = SetupOptions::connect_to_admit(
         globals,
-        &mesh,
         SetupOptions::for_host(host.clone(), roles.role, package),
     )
     .await?;
     let mut hints = Vec::new();
     // If the name already belongs to the new machine, an earlier attempt has completed this step.
-    let is_repeated = match (existing_node, setup.member_id(&mesh).await?) {
+    let is_repeated = match (existing_node, setup.member_id(globals).await?) {
         (Some(old), Some(id)) if old.id == id && !old.connected => {
             return Err(CommandError::refused(format!(
                 "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: {}",
@@ -113,7 +112,7 @@ async fn replace_over_ssh(
     let (mut group_requests, mut confirmation, yes) =
         (Vec::new(), consent.confirmation(None), consent.yes);
     for group in &(&roles.serves | &roles.balances) | &roles.builds {
-        let source = GroupSnippets { globals, mesh: &mesh, status: &status, group: &group };
+        let source = GroupSnippets { globals, status: &status, group: &group };
         let request =
             provisioning_request(source, &RoleAssignment::new(&roles, &group, name), &confirmation)
                 .await?;
@@ -127,19 +126,18 @@ async fn replace_over_ssh(
         && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
     let dead_name = dead_node.map(|_| name.as_str());
     let gives_key = lacks_key
-        && crate::provision::deployers::confirm_new_key(globals, &mesh, &host, dead_name, yes)
-            .await;
+        && crate::provision::deployers::confirm_new_key(globals, &host, dead_name, yes).await;
     if dead_node.is_some() {
-        let permit: Option<String> = mesh.run_step(SetupStep::MakeRoom(name.clone())).await?;
+        let permit = remove_dead_server(globals, name).await?;
         globals.print_progress(|| format!("the old {name} is out of the mesh"));
         hints.extend(permit.map(|it| open_permit_hint(name, &it)));
     }
-    let added_server = setup.with_keys(roles.key.is_none()).add(globals, &mesh).await?.pop();
+    let added_server = setup.with_keys(roles.key.is_none()).add(globals).await?.pop();
     let (successor, access) = added_server
         .ok_or_else(|| CommandError::error(format!("{host} has not joined the mesh")))?;
-    if let (Some(rights), MeshHandle::Ssh(server)) = (&roles.key, &access) {
-        if access.run_step::<Option<serde_json::Value>>(SetupStep::OwnKey).await?.is_none() {
-            replace_key(&mesh, server, rights.clone()).await?;
+    if let (Some(rights), Some(server)) = (&roles.key, &access.server) {
+        if root::own_key(&access).await?.is_none() {
+            replace_key(globals, server, rights.clone()).await?;
         }
         hints.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
     }
@@ -149,7 +147,6 @@ async fn replace_over_ssh(
     let server = ProvisionTarget { name: successor.to_string(), access, needs_reload: false };
     crate::provision::deployers::grant_key_or_hint(
         globals,
-        &mesh,
         std::slice::from_ref(&server),
         gives_key,
     )
@@ -157,7 +154,7 @@ async fn replace_over_ssh(
     if let Some(setup) = dead_node.and(status.local_setups.get(name.as_str())) {
         // Print this now: a later step may fail, and the mesh forgets the old server's setup when
         // it is removed.
-        lost_setup_warnings(&mesh, (name, &successor), setup)
+        lost_setup_warnings(globals, (name, &successor), setup)
             .await
             .iter()
             .for_each(|line| eprint_line(&printable(line)));
@@ -180,7 +177,7 @@ async fn replace_over_ssh(
                 continue;
             }
         }
-        messages.extend(mesh.run_step::<Vec<String>>(SetupStep::Succeed(assignment)).await?);
+        messages.extend(assignment.apply(globals).await?);
     }
     messages.push(format!("{successor} has replaced the old {name}"));
     print_done(
@@ -224,15 +221,12 @@ async fn provisioning_request(
 /// Returns warnings about the followers and notifications of the old server. They cannot be
 /// restored, because their tokens and addresses were only on its disk.
 async fn lost_setup_warnings(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     (old, new): (&NodeName, &NodeName),
     setup: &LocalSetup,
 ) -> Vec<String> {
-    let servers_with_key = mesh
-        .run_step::<Deployers>(SetupStep::Deployers)
-        .await
-        .map(|deployers| deployers.with_key)
-        .unwrap_or_default();
+    let servers_with_key =
+        globals.client().deployers().await.map(|deployers| deployers.with_key).unwrap_or_default();
     let deployer = servers_with_key
         .get(new.as_str())
         .or(servers_with_key.first())

@@ -8,7 +8,6 @@ mod local;
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
@@ -18,12 +17,12 @@ use baton_api::view::{LevelView, MeshStatus};
 use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
 use baton_operations::workflow::turns::TurnPlan;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;
 use crate::package::{Package, PackageSet, ServerPlatform};
 use crate::provision::reloads;
-use crate::provision::steps::MeshHandle;
 use crate::ssh::{self, SshSession, parse_destination};
 use crate::terminal::output::{eprint_line, print_done};
 use crate::workflow::{self, StoppedWorkflow};
@@ -77,8 +76,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             suggest(Fix::upgrade().option("--server", "SERVER"))
         )));
     }
-    let mesh = MeshHandle::connect(globals)?;
-    let status = mesh.status().await?;
+    let globals = &globals.connect()?;
+    let status = fetch_status(globals).await?;
     check_upgradable(&status)?;
     check_idle(&status)?;
     if arguments.here {
@@ -87,19 +86,19 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         check_level(globals, &status, package, None)?;
         return local::run(globals, &platform, package).await;
     }
-    let plan = upgrade_plan(&mesh, &status, &arguments.only).await?;
-    let servers = connect_all(globals, (&mesh, &status), plan.order.clone(), &arguments)?;
+    let plan = upgrade_plan(globals, &status, &arguments.only).await?;
+    let servers = connect_all(globals, &status, plan.order.clone(), &arguments)?;
     let mut packages: Vec<&Package> = Vec::new();
     for (name, remote) in &servers {
         let package = package_set.choose(
             name,
             &remote
-                .as_deref()
+                .as_ref()
                 .map_or_else(ServerPlatform::detect_local, ServerPlatform::detect_remote)?,
         )?;
         // Check each distinct package only once.
         if !packages.iter().any(|it| std::ptr::eq(*it, package)) {
-            check_level(globals, &status, package, remote.as_deref())?;
+            check_level(globals, &status, package, remote.as_ref())?;
         }
         packages.push(package);
     }
@@ -109,7 +108,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         let target = targets.find(|(_, ((server, _), _))| *server == name);
         let Some((number, ((_, remote), package))) = target else { return Ok(()) };
         eprint_line(&format!("{name} ({number} of {count})"));
-        upgrade_server(globals, remote.as_deref(), package).map_err(|failed| CommandError {
+        upgrade_server(globals, remote.as_ref(), package).map_err(|failed| CommandError {
             message: format!("{name}: {}", failed.message),
             ..failed
         })
@@ -124,7 +123,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             ),
             ..error
         })?;
-    let level = mesh.status().await?.level;
+    let level = fetch_status(globals).await?.level;
     let next_raise_hint =
         level.as_ref().and_then(LevelView::describe_next_raise).map(|it| format!("\n{it}"));
     let message = format!(
@@ -138,6 +137,23 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         &message,
     );
     Ok(Exit::Done)
+}
+
+async fn fetch_status(globals: &GlobalOptions) -> Result<MeshStatus, CommandError> {
+    match &globals.server {
+        Some(server) => run_json(server, "status"),
+        None => globals.client().status().await,
+    }
+}
+
+/// Runs a command that every released baton has. The server may be too old for `baton api-stdio`.
+fn run_json<T: DeserializeOwned>(server: &SshSession, command: &str) -> Result<T, CommandError> {
+    let output = server.run(&format!("exec baton {command} -o json"), ssh::Input::Empty)?;
+    if !output.succeeded {
+        return Err(output.to_error(&server.host));
+    }
+    serde_json::from_slice(output.stdout.as_bytes())
+        .map_err(|error| CommandError::unreadable_answer(format!("{}: {error}", server.host)))
 }
 
 fn mesh_level(status: &MeshStatus) -> Level {
@@ -216,11 +232,14 @@ fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
 }
 
 async fn upgrade_plan(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     status: &MeshStatus,
     selected_servers: &[String],
 ) -> Result<TurnPlan, CommandError> {
-    let mut nodes = mesh.nodes().await?;
+    let mut nodes = match &globals.server {
+        Some(server) => run_json(server, "server list")?,
+        None => globals.client().nodes().await?,
+    };
     if let Some(name) =
         selected_servers.iter().find(|name| nodes.iter().all(|node| node.name != **name))
     {
@@ -234,12 +253,12 @@ async fn upgrade_plan(
 }
 
 /// A server's name and its ssh connection, which is `None` for the local server.
-type UpgradeTarget = (String, Option<Arc<SshSession>>);
+type UpgradeTarget = (String, Option<SshSession>);
 
 /// Logs in to all other servers first, so that an upgrade that cannot finish does not start.
 fn connect_all(
     globals: &GlobalOptions,
-    (mesh, status): (&MeshHandle, &MeshStatus),
+    status: &MeshStatus,
     names: Vec<String>,
     arguments: &Arguments,
 ) -> Result<Vec<UpgradeTarget>, CommandError> {
@@ -249,20 +268,12 @@ fn connect_all(
             .iter()
             .find(|(server, _)| *server == name)
             .map(|(_, host)| host.as_str());
-        let remote = match (mesh, &globals.laptop) {
-            (MeshHandle::Local(_), _) if Some(&name) == status.node.as_ref() => None,
-            (MeshHandle::Ssh(server), _) if Some(&name) == status.node.as_ref() => {
-                Some(Ok(Arc::clone(server)))
-            }
-            (_, Some(laptop)) => Some(
-                SshSession::open(
-                    explicit_login.map_or_else(|| laptop.login_for(&name), Into::into),
-                )
-                .map(Arc::new),
-            ),
-            (_, None) => {
-                Some(SshSession::connect_unattended(explicit_login.unwrap_or(&name)).map(Arc::new))
-            }
+        let remote = match &globals.laptop {
+            _ if Some(&name) == status.node.as_ref() => globals.server.clone().map(Ok),
+            Some(laptop) => Some(SshSession::open(
+                explicit_login.map_or_else(|| laptop.login_for(&name), Into::into),
+            )),
+            None => Some(SshSession::connect_unattended(explicit_login.unwrap_or(&name))),
         };
         let remote = remote.transpose().map_err(|failed| CommandError {
             message: format!(

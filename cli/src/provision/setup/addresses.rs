@@ -3,7 +3,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use baton_api::exit::CommandError;
@@ -13,7 +12,7 @@ use baton_host::config::Config;
 use baton_host::external_address;
 
 use crate::options::global::GlobalOptions;
-use crate::provision::steps::{MeshHandle, SetupStep};
+use crate::provision::root;
 use crate::ssh::SshSession;
 
 /// How long a running daemon may take to read the address and to get it into the log.
@@ -22,30 +21,29 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets a server announce the address at which ssh has reached it. Returns whether that is new.
 pub(super) async fn keep_for_server(
     globals: &GlobalOptions,
-    server: &Arc<SshSession>,
+    server: &SshSession,
 ) -> Result<bool, CommandError> {
     let Some(ip) = server.external_addresses()?.server else { return Ok(false) };
-    Ok(keep(globals, (&server.host, &MeshHandle::Ssh(Arc::clone(server))), ip).await)
+    Ok(keep(&globals.on(server), &server.host, ip).await)
 }
 
 /// Does the same for the server that issues the tokens, because they carry its addresses. If that is
 /// this machine, a new server says where it sees the connection come from.
 pub(super) async fn keep_for_founder(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     new_server: &SshSession,
 ) -> Result<bool, CommandError> {
-    match mesh {
-        MeshHandle::Ssh(founder) => keep_for_server(globals, founder).await,
-        MeshHandle::Local(_) => match new_server.external_addresses()?.client {
-            Some(ip) => Ok(keep(globals, ("this server", mesh), ip).await),
+    match &globals.server {
+        Some(founder) => keep_for_server(globals, founder).await,
+        None => match new_server.external_addresses()?.client {
+            Some(ip) => Ok(keep(globals, "this server", ip).await),
             None => Ok(false),
         },
     }
 }
 
-async fn keep(globals: &GlobalOptions, (host, server): (&str, &MeshHandle), ip: IpAddr) -> bool {
-    let result = server.run_step(SetupStep::KeepAddress(ip)).await;
+async fn keep(globals: &GlobalOptions, host: &str, ip: IpAddr) -> bool {
+    let result = root::keep_address(globals, ip).await;
     match &result {
         Ok(false) => {}
         Ok(true) => {

@@ -15,7 +15,7 @@ use super::inventory::Inventory;
 use super::{ServerSetup, run_all};
 use crate::options::global::GlobalOptions;
 use crate::package::PackageSet;
-use crate::provision::steps::{MeshHandle, SetupStep};
+use crate::provision::root;
 use crate::ssh::login::UNKNOWN_HOST_KEY;
 use crate::ssh::{Input, SshSession, parse_destination, run_local, sudo_user};
 
@@ -47,32 +47,31 @@ impl SetupOptions {
     /// nothing.
     pub async fn connect_and_check(
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
         hosts: Vec<String>,
         package: Vec<PathBuf>,
     ) -> Result<ServerSetup, CommandError> {
-        let taken_names = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
-        let setup = Self::connect_to_admit(globals, mesh, Self::for_members(hosts, package))
+        let taken_names =
+            Vec::from_iter(globals.client().nodes().await?.into_iter().map(|it| it.name));
+        let setup = Self::connect_to_admit(globals, Self::for_members(hosts, package))
             .await?
             .check(&taken_names)?;
-        setup.check_names_are_free(mesh).await?;
+        setup.check_names_are_free(globals).await?;
         Ok(setup)
     }
 
-    /// Checks that `mesh` can admit new members, and logs in to the machines that `options` names.
+    /// Checks that the server can admit new members, and logs in to the machines that `options` names.
     /// Changes nothing.
     pub async fn connect_to_admit(
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
         options: Self,
     ) -> Result<ServerSetup, CommandError> {
-        if !mesh.run_step::<bool>(SetupStep::CanAdmit).await? {
-            return Err(CommandError::refused(match mesh {
-                MeshHandle::Ssh(server) => format!(
+        if !root::can_admit(globals).await? {
+            return Err(CommandError::refused(match &globals.server {
+                Some(server) => format!(
                     "only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover",
                     server.host
                 ),
-                MeshHandle::Local(_) => format!(
+                None => format!(
                     "only the server that founded the mesh can let a new one in: run this there. If it is lost: {}",
                     suggest(Fix::recover())
                 ),
@@ -120,7 +119,7 @@ impl SetupOptions {
                 session.sudo_password()?;
                 Ok(session)
             }) {
-                Ok(remote) => servers.push((host, Arc::new(remote))),
+                Ok(remote) => servers.push((host, remote)),
                 Err(failed) => failures.push(failed.message),
             }
         }
@@ -147,7 +146,7 @@ impl SetupOptions {
         let (mut this_machine, mut servers) = (Vec::new(), Vec::new());
         for (host, remote) in connections {
             match remote {
-                Some(remote) => servers.push((host, Arc::new(remote))),
+                Some(remote) => servers.push((host, remote)),
                 None => {
                     failures.extend(check_founder(&host).err());
                     this_machine.push(host);

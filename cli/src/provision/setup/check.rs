@@ -8,8 +8,8 @@ use baton_api::shell::suggest;
 use baton_base::id::NodeName;
 
 use super::{ServerSetup, server};
+use crate::options::global::GlobalOptions;
 use crate::package::ServerPlatform;
-use crate::provision::steps::MeshHandle;
 use crate::ssh::{Input, SshSession, run_local, without_user};
 use crate::terminal::output::eprint_line;
 
@@ -76,11 +76,11 @@ impl ServerSetup {
     }
 
     /// Rejects machines that the mesh would not admit, because a member already has their name.
-    pub async fn check_names_are_free(&self, mesh: &MeshHandle) -> Result<(), CommandError> {
+    pub async fn check_names_are_free(&self, globals: &GlobalOptions) -> Result<(), CommandError> {
         let mut failures = Vec::new();
         for (host, remote) in &self.servers {
             // This also waits until the name of a server that has left is free.
-            if server::is_member(mesh, remote).await? {
+            if server::is_member(globals, remote).await? {
                 continue;
             }
             let read = |script| {
@@ -91,7 +91,7 @@ impl ServerSetup {
             let name = name
                 .or_else(|| host.name.as_ref().map(NodeName::to_string))
                 .unwrap_or_else(|| host_name.clone());
-            let (nodes, host_argument) = (mesh.nodes().await?, &host.login.host);
+            let (nodes, host_argument) = (globals.client().nodes().await?, &host.login.host);
             let replace_hint = |name: &str| {
                 format!(
                     "If this machine is to take its place: {}",

@@ -1,8 +1,6 @@
 //! Creates a mesh from a laptop. The laptop stays outside the mesh, so one of the servers becomes
 //! the founder.
 
-use std::sync::Arc;
-
 use baton_api::exit::CommandError;
 use baton_base::id::MeshName;
 use baton_mesh::trust::certificate::MemberRole;
@@ -12,17 +10,17 @@ use super::{JoinedServer, ServerSetup, configure, install, logins, print_host_st
 use crate::laptop::projects::{self, ENTRY_SERVERS_MAX, Project};
 use crate::options::global::GlobalOptions;
 use crate::provision::founding::NewMesh;
-use crate::provision::steps::{MeshHandle, SetupStep};
+use crate::provision::root;
 use crate::ssh::Input;
 
 impl ServerSetup {
     /// Creates the mesh on the first member, unless one of the servers has already created it, or
-    /// it is saved for this directory. Returns a handle to the founder.
+    /// it is saved for this directory. Returns the options for work on the founder.
     pub async fn create_mesh(
         &mut self,
         globals: &GlobalOptions,
         name: &MeshName,
-    ) -> Result<MeshHandle, CommandError> {
+    ) -> Result<GlobalOptions, CommandError> {
         if let Some(mesh_option) = globals.mesh.as_ref().filter(|it| *it != name) {
             return Err(CommandError::refused(format!(
                 "--mesh names {mesh_option}, and this command {name}. Give both the same name"
@@ -57,8 +55,8 @@ impl ServerSetup {
                 return Err(output.to_error(&remote.host));
             }
         }
-        let mesh = MeshHandle::Ssh(Arc::clone(&remote));
-        if !mesh.run_step::<bool>(SetupStep::CanAdmit).await? {
+        let on_founder = globals.on(&remote);
+        if !root::can_admit(&on_founder).await? {
             return Err(CommandError::refused(format!(
                 "{}: the server has joined {name}. To set up others, also name the server that founded it. To only use the mesh: baton connect {0}",
                 remote.host
@@ -81,7 +79,7 @@ impl ServerSetup {
             remote,
             is_changed: installed || has_new_config || current_mesh.is_none(),
         });
-        Ok(mesh)
+        Ok(on_founder)
     }
 
     /// Returns the index of the member that has the mesh's root key, or else of the first member.

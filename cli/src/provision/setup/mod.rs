@@ -8,6 +8,7 @@ pub mod addresses;
 mod arguments;
 mod check;
 mod config;
+mod convergence;
 mod founder;
 mod host;
 mod inventory;
@@ -30,7 +31,6 @@ use baton_mesh::trust::credential::{Rights, Scope};
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
-use super::steps::{MeshHandle, SetupStep};
 use crate::laptop::projects::ENTRY_SERVERS_MAX;
 use crate::options::global::GlobalOptions;
 use crate::package::{PackageSet, ServerPlatform};
@@ -76,7 +76,7 @@ pub struct ServerSetup {
     packages: Arc<PackageSet>,
     /// Inventory entries that refer to this machine.
     local_hosts: Vec<SetupHost>,
-    servers: Vec<(SetupHost, Arc<SshSession>)>,
+    servers: Vec<(SetupHost, SshSession)>,
     /// The server on which a laptop has created the mesh.
     founder: Option<JoinedServer>,
     /// Whether the new members get keys for operator commands.
@@ -103,13 +103,13 @@ impl ServerSetup {
     }
 
     /// Returns the first machine's node id, if it is a member.
-    pub async fn member_id(&self, mesh: &MeshHandle) -> Result<Option<String>, CommandError> {
+    pub async fn member_id(&self, globals: &GlobalOptions) -> Result<Option<String>, CommandError> {
         match self.servers.first() {
-            Some((_, remote)) if server::is_member(mesh, remote).await? => {
+            Some((_, remote)) if server::is_member(globals, remote).await? => {
                 Ok(server::status(remote)?.map(|it| it.id))
             }
             Some(_) => Ok(None),
-            None => Ok(Some(mesh.status().await?.id)),
+            None => Ok(Some(globals.client().status().await?.id)),
         }
     }
 
@@ -128,15 +128,13 @@ impl ServerSetup {
     async fn join_all(
         self,
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
     ) -> Result<(Vec<JoinedServer>, MeshStatus), CommandError> {
         let Self { packages: package_set, servers, founder, gives_keys, .. } = self;
         if let Some((_, new_server)) = servers.first().filter(|_| founder.is_none()) {
-            addresses::keep_for_founder(globals, mesh, new_server).await?;
+            addresses::keep_for_founder(globals, new_server).await?;
         }
-        let set_up = |(host, remote)| {
-            set_up((globals.clone(), mesh.clone()), Arc::clone(&package_set), host, remote)
-        };
+        let set_up =
+            |(host, remote)| set_up(globals.clone(), Arc::clone(&package_set), host, remote);
         let (mut servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
         if let Some(exit) = failures.first().map(|failed| failed.exit) {
             let lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
@@ -147,7 +145,7 @@ impl ServerSetup {
         // keys.
         let deployer_count = if founder.is_some() { ENTRY_SERVERS_MAX } else { 0 };
         servers.splice(..0, founder);
-        let mut unreachable_servers = mesh.status().await?.silent.unwrap_or_default();
+        let mut unreachable_servers = globals.client().status().await?.silent.unwrap_or_default();
         if !unreachable_servers.is_empty() {
             let new_logins = logins(&servers)?;
             unreachable_servers
@@ -155,37 +153,28 @@ impl ServerSetup {
         }
         // Ignore servers that were unreachable before: a server is often added because another one
         // has died.
-        let completion_step = || {
-            if unreachable_servers.is_empty() {
-                SetupStep::Complete
-            } else {
-                SetupStep::CompleteWithout(unreachable_servers.clone())
-            }
-        };
-        let completion_result = mesh.run_step(completion_step()).await;
+        let converge = || convergence::wait_until_converged(globals, &unreachable_servers);
+        let completion_result = converge().await;
         // Hand out the keys even if some servers cannot reach each other. The admin can fix that
         // without repeating this command.
         let key_recipients = if gives_keys { servers.as_slice() } else { &[] };
-        let status = match (
-            give_keys(globals, mesh, key_recipients, deployer_count).await,
-            completion_result,
-        ) {
-            (Ok(true), _) => mesh.run_step(completion_step()).await?,
-            (Ok(false), completed) => completed?,
-            // The first failure explains the second one.
-            (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
-        };
+        let status =
+            match (give_keys(globals, key_recipients, deployer_count).await, completion_result) {
+                (Ok(true), _) => converge().await?,
+                (Ok(false), completed) => completed?,
+                // The first failure explains the second one.
+                (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
+            };
         Ok((servers, status))
     }
 
-    /// Joins the servers to the mesh, and returns each one's name in the mesh with a handle to it.
+    /// Joins the servers to the mesh, and returns each one's name in the mesh, and the options for it.
     pub async fn add(
         self,
         globals: &GlobalOptions,
-        mesh: &MeshHandle,
-    ) -> Result<Vec<(NodeName, MeshHandle)>, CommandError> {
+    ) -> Result<Vec<(NodeName, GlobalOptions)>, CommandError> {
         let includes_local_server = !self.local_hosts.is_empty();
-        let (servers, status) = self.join_all(globals, mesh).await?;
+        let (servers, status) = self.join_all(globals).await?;
         let logins = logins(&servers)?;
         let members = Vec::from_iter(
             servers
@@ -193,14 +182,12 @@ impl ServerSetup {
                 .filter(|it| it.host.role == MemberRole::Member)
                 .map(|it| it.host.login.clone()),
         );
-        let local_server = status
-            .node
-            .filter(|_| includes_local_server)
-            .map(|it| (it, MeshHandle::Local(globals.clone())));
+        let local_server =
+            status.node.filter(|_| includes_local_server).map(|it| (it, globals.clone()));
         let remote_servers = logins
             .iter()
             .zip(servers)
-            .map(|((name, _), server)| (name.clone(), MeshHandle::Ssh(server.remote)));
+            .map(|((name, _), server)| (name.clone(), globals.on(&server.remote)));
         let added_servers = local_server
             .into_iter()
             .chain(remote_servers)
@@ -216,9 +203,9 @@ impl ServerSetup {
     }
 
     /// Joins the servers to the mesh, and prints a summary with the next step.
-    pub async fn set_up(self, globals: &GlobalOptions, mesh: &MeshHandle) -> CommandResult {
-        let (servers, status) = self.join_all(globals, mesh).await?;
-        if let MeshHandle::Ssh(_) = mesh {
+    pub async fn set_up(self, globals: &GlobalOptions) -> CommandResult {
+        let (servers, status) = self.join_all(globals).await?;
+        if globals.server.is_some() {
             founder::save_servers(globals, &servers)?;
         }
         let changed = servers.into_iter().filter(|server| server.is_changed);
@@ -236,7 +223,7 @@ impl ServerSetup {
         };
         let MeshStatus { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
         let next_step_hint = match groups.first() {
-            Some(group) => next_step(group, &ungrouped_members(mesh, &id).await?.join(", ")),
+            Some(group) => next_step(group, &ungrouped_members(globals, &id).await?.join(", ")),
             None => NO_GROUP_HINT.to_owned(),
         };
         let setup_summary = SetupSummary { mesh: name, members, voters, voters_to_spare, changed };
@@ -252,9 +239,12 @@ impl ServerSetup {
 
 /// Returns the members that are in no group, after giving them time to join one. The founder is
 /// left out, because it need not run a service.
-async fn ungrouped_members(mesh: &MeshHandle, founder: &str) -> Result<Vec<String>, CommandError> {
+async fn ungrouped_members(
+    globals: &GlobalOptions,
+    founder: &str,
+) -> Result<Vec<String>, CommandError> {
     let observe = || async {
-        let mut nodes = mesh.nodes().await?;
+        let mut nodes = globals.client().nodes().await?;
         nodes.retain(|node| {
             node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
         });
@@ -300,7 +290,7 @@ fn next_step(
 
 struct JoinedServer {
     host: SetupHost,
-    remote: Arc<SshSession>,
+    remote: SshSession,
     is_changed: bool,
 }
 
@@ -329,21 +319,21 @@ fn install(
 
 /// Installs baton on a server, configures it, and joins it to the mesh.
 async fn set_up(
-    (globals, mesh): (GlobalOptions, MeshHandle),
+    globals: GlobalOptions,
     packages: Arc<PackageSet>,
     host: SetupHost,
-    remote: Arc<SshSession>,
+    remote: SshSession,
 ) -> Result<JoinedServer, CommandError> {
     let installed = install(&globals, &packages, &host, &remote)?;
     // Check this first: it fails for a server of another mesh, whose configuration must not be
     // changed.
-    let was_member = server::is_member(&mesh, &remote).await?;
+    let was_member = server::is_member(&globals, &remote).await?;
     let has_new_config = configure(&globals, &host, Some(&remote))?
         | addresses::keep_for_server(&globals, &remote).await?;
     if was_member {
         print_host_status(&globals, &host, "was in the mesh already");
     } else {
-        server::join(&mesh, &remote, host.role).await?;
+        server::join(&globals, &remote, host.role).await?;
         print_host_status(&globals, &host, &format!("joined as a {}", host.role));
     }
     Ok(JoinedServer { host, remote, is_changed: has_new_config || installed || !was_member })
@@ -356,7 +346,6 @@ async fn set_up(
 /// while it is becoming a voter, the next attempt comes half a minute later.
 async fn give_keys(
     globals: &GlobalOptions,
-    mesh: &MeshHandle,
     servers: &[JoinedServer],
     deployer_count: usize,
 ) -> Result<bool, CommandError> {
@@ -372,7 +361,7 @@ async fn give_keys(
                 (Rights::for_commands(Scope::All), "may manage all groups, for example roll back")
             }
         };
-        if server::give_key(mesh, remote, rights).await? {
+        if server::give_key(globals, remote, rights).await? {
             print_host_status(globals, host, message);
             has_given_key = true;
         }

@@ -12,7 +12,6 @@ use serde_json::json;
 
 use super::{ServerSetup, run_all};
 use crate::package::{PackageSet, ServerPlatform};
-use crate::provision::steps::SetupStep;
 use crate::ssh::{Input, SshSession, without_user};
 
 impl ServerSetup {
@@ -21,9 +20,9 @@ impl ServerSetup {
         &self,
         requests: &[ProvisionRequest],
     ) -> Result<Vec<(String, PlanSummary)>, CommandError> {
-        let plan = |(_, remote): &(_, Arc<SshSession>)| {
+        let plan = |(_, remote): &(_, SshSession)| {
             let (packages, remote, requests) =
-                (Arc::clone(&self.packages), Arc::clone(remote), requests.to_vec());
+                (Arc::clone(&self.packages), remote.clone(), requests.to_vec());
             async move {
                 Ok((without_user(&remote.host).to_owned(), plan(&packages, &remote, requests)?))
             }
@@ -51,29 +50,24 @@ fn plan(
     }
     // A request may hold secrets. It is sent on standard input ahead of the package, so it reaches
     // neither the disk nor the process list.
-    let (mut json_lines, mut read_commands, mut step_commands) =
-        (String::new(), String::new(), String::new());
-    for (number, request) in requests.into_iter().enumerate() {
-        json_lines += &format!("{}\n", json!(SetupStep::Plan(Box::new(request))));
-        read_commands += &format!("IFS= read -r step{number}\n");
-        step_commands +=
-            &format!("printf %s \"$step{number}\" | \"$program\" setup-step -o json || exit\n");
-    }
+    let json_line = format!("{}\n", json!(requests));
     let package = packages.choose(&remote.host, &ServerPlatform::detect_remote(remote)?)?;
     let (mut input, (reader, mut writer)) =
-        (Cursor::new(json_lines).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
+        (Cursor::new(json_line).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
     std::thread::spawn(move || io::copy(&mut input, &mut writer));
     // `/tmp` may be mounted with `noexec`.
-    let script = read_commands + &package.kind.unpack_script("/var/lib", &step_commands);
+    let command = r#"printf %s "$requests" | "$program" plan-provisioning || exit"#;
+    let script =
+        format!("IFS= read -r requests\n{}", package.kind.unpack_script("/var/lib", command));
     let output = remote.run(&script, Input::File(File::from(OwnedFd::from(reader))))?;
     if !output.succeeded {
         return Err(output.to_error(&remote.host));
     }
-    for parsed_plan in serde_json::Deserializer::from_str(&output.stdout).into_iter::<PlanSummary>()
-    {
-        let mut request_plan = parsed_plan.map_err(|error| {
+    let plans: Vec<PlanSummary> =
+        serde_json::from_slice(output.stdout.as_bytes()).map_err(|error| {
             CommandError::error(format!("{}: its plan cannot be read: {error}", remote.host))
         })?;
+    for mut request_plan in plans {
         request_plan.changes.retain(|change| !combined_plan.changes.contains(change));
         combined_plan.changes.extend(request_plan.changes);
         combined_plan.snippet_hashes.extend(request_plan.snippet_hashes);

@@ -1,8 +1,6 @@
 //! Handles the mesh that a laptop has already saved for the current directory. `baton init` adds
 //! servers to that mesh, and never replaces it with another one.
 
-use std::sync::Arc;
-
 use baton_api::exit::CommandError;
 use baton_base::id::MeshName;
 use baton_mesh::trust::certificate::MemberRole;
@@ -55,10 +53,8 @@ impl ServerSetup {
                 .servers
                 .iter()
                 .find(|(host, _)| host.login.destination == login.destination)
-                .map(|(_, it)| Arc::clone(it));
-            let remote = match open_session
-                .map_or_else(|| SshSession::open(login.clone()).map(Arc::new), Ok)
-            {
+                .map(|(_, it)| it.clone());
+            let remote = match open_session.map_or_else(|| SshSession::open(login.clone()), Ok) {
                 Ok(remote) => remote,
                 Err(failed) => {
                     unreachable_servers.push(failed.message);
@@ -97,7 +93,7 @@ impl ServerSetup {
             _ => {}
         }
         for (login, remote) in saved_servers.into_iter().rev() {
-            let existing_index = self.servers.iter().position(|(_, it)| Arc::ptr_eq(it, &remote));
+            let existing_index = self.servers.iter().position(|(_, it)| it.login == remote.login);
             let new_entry = || {
                 (
                     SetupHost {

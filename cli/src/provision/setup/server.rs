@@ -13,8 +13,9 @@ use baton_mesh::trust::credential::Rights;
 use baton_mesh::trust::token::JoinToken;
 
 use super::saved_mesh::MeshIdentity;
+use crate::options::global::GlobalOptions;
 use crate::package::{self, Package, ServerPlatform};
-use crate::provision::steps::{MeshHandle, SetupStep};
+use crate::provision::root;
 use crate::ssh::{Input, SshSession, last_line, progress, shell_quote, without_user};
 
 /// How long the leader may take to remove a server that has left.
@@ -59,8 +60,8 @@ pub fn install(
 /// # Errors
 /// Fails if its daemon does not start, or if it is in a different mesh. The mesh from which this
 /// one was imported is not an error.
-pub async fn is_member(mesh: &MeshHandle, server: &SshSession) -> Result<bool, CommandError> {
-    if let Some(predecessor_id) = mesh.run_step::<Option<String>>(SetupStep::Predecessor).await?
+pub async fn is_member(globals: &GlobalOptions, server: &SshSession) -> Result<bool, CommandError> {
+    if let Some(predecessor_id) = root::predecessor(globals).await?
         && server
             .run(
                 &format!(
@@ -77,9 +78,9 @@ pub async fn is_member(mesh: &MeshHandle, server: &SshSession) -> Result<bool, C
         && status.node.is_some()
     {
         if status.has_left {
-            return await_removal(mesh, &server.host, &status.id).await.map(|()| false);
+            return await_removal(globals, &server.host, &status.id).await.map(|()| false);
         }
-        let members = mesh.nodes().await?;
+        let members = globals.client().nodes().await?;
         if members.iter().any(|member| member.id == status.id) {
             return Ok(true);
         }
@@ -93,9 +94,9 @@ pub async fn is_member(mesh: &MeshHandle, server: &SshSession) -> Result<bool, C
 }
 
 /// Waits until the name of a server that has left is free again.
-async fn await_removal(mesh: &MeshHandle, host: &str, id: &str) -> Result<(), CommandError> {
+async fn await_removal(globals: &GlobalOptions, host: &str, id: &str) -> Result<(), CommandError> {
     wait_until(REMOVAL_TIMEOUT, || async {
-        require(mesh.nodes().await?.iter().all(|it| it.id != id), || {
+        require(globals.client().nodes().await?.iter().all(|it| it.id != id), || {
             CommandError::error(format!(
                 "{host}: the server has left, and the mesh has not removed it yet: {}",
                 suggest(Fix::status())
@@ -127,17 +128,17 @@ pub fn name(server: &SshSession) -> Result<String, CommandError> {
 
 /// Joins the server to the mesh with a new token.
 pub async fn join(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     server: &SshSession,
     role: MemberRole,
 ) -> Result<(), CommandError> {
-    let token: String = mesh.run_step(SetupStep::Token(role)).await?;
+    let token = root::issue_token(globals, role).await?;
     // With `--instead-of`, a server that has left sets its old key and state aside.
     let mesh_id = token.parse::<JoinToken>().ok().map(|it| it.mesh.to_string());
     let has_left = MeshIdentity::read(server)?.is_some_and(|it| Some(it.mesh) == mesh_id);
     let instead_of_option = mesh_id
         .filter(|_| has_left)
-        .or(mesh.run_step::<Option<String>>(SetupStep::Predecessor).await?)
+        .or(root::predecessor(globals).await?)
         .map(|old| format!(" --instead-of {}", shell_quote(&old)));
     // `--package` may have installed a version that does not know this option.
     let no_retry = "$(baton join --no-retry --help >/dev/null 2>&1 && echo --no-retry)";
@@ -146,7 +147,7 @@ pub async fn join(
         Input::Text(&token),
     )?;
     if !output.succeeded {
-        let status = server.run_json::<MeshStatus>("status", Input::Empty).ok();
+        let status = server.client().status().await.ok();
         // The server cannot know that the founder runs, which has just issued the token.
         let reason = match status.filter(|it| it.node.is_none() && !it.unreachable.is_empty()) {
             Some(status) => status.describe_pending_join_to(TargetState::Heard),
@@ -160,19 +161,19 @@ pub async fn join(
 /// Gives the server a key, unless it has one, so that admins can work from there while the founder
 /// is down. Returns whether anything was changed.
 pub async fn give_key(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     server: &SshSession,
     rights: Rights,
 ) -> Result<bool, CommandError> {
     if server.run("test -e /var/lib/baton/signing.key", Input::Empty)?.succeeded {
         return Ok(false);
     }
-    replace_key(mesh, server, rights).await.map(|()| true)
+    replace_key(globals, server, rights).await.map(|()| true)
 }
 
 /// Gives the server a new key. The server keeps the file of an earlier key.
 pub async fn replace_key(
-    mesh: &MeshHandle,
+    globals: &GlobalOptions,
     server: &SshSession,
     rights: Rights,
 ) -> Result<(), CommandError> {
@@ -183,7 +184,7 @@ pub async fn replace_key(
     // An IPv6 address is not a valid key name.
     let name =
         without_user(host).parse().or_else(|_| "operator".parse()).map_err(CommandError::error)?;
-    let key: String = mesh.run_step(SetupStep::Key(name, rights)).await?;
+    let key = root::issue_key(globals, name, rights).await?;
     let output = server.run("baton key use", Input::Text(&key))?;
     output.succeeded.then_some(()).ok_or_else(|| key_error(last_line(&output.stderr)))
 }

@@ -1,7 +1,9 @@
-//! API client. It talks to the local daemon over a Unix socket or, from outside the mesh, to a
-//! remote server.
+//! API client. It talks to the local daemon over a Unix socket, to another daemon over `ssh`, or
+//! with a key to a remote server.
 
+pub mod gateway;
 pub mod remote;
+pub mod ssh;
 mod streaming;
 
 use std::io;
@@ -18,6 +20,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use remote::RemoteServer;
 use serde::Serialize;
+use ssh::SshChannel;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
@@ -54,13 +57,15 @@ pub enum ApiClient {
     Local(PathBuf),
     /// A server of the mesh, reached from a machine outside the mesh.
     Remote(Arc<RemoteServer>),
+    /// The node on a server on which the user can become root.
+    Ssh(Arc<SshChannel>),
 }
 
 impl ApiClient {
-    /// Returns the server through which this machine works, if it is outside the mesh.
+    /// Returns the server through which this machine works, if it has only a key.
     pub fn remote(&self) -> Option<&RemoteServer> {
         match self {
-            Self::Local(_) => None,
+            Self::Local(_) | Self::Ssh(_) => None,
             Self::Remote(server) => Some(server),
         }
     }
@@ -90,6 +95,9 @@ impl ApiClient {
             let socket = match self {
                 Self::Local(socket) => socket,
                 Self::Remote(server) => return server.send_with_timeout(request()?).await,
+                Self::Ssh(channel) => {
+                    return channel.exchange(method, &path, body, is_idempotent).await;
+                }
             };
             let mut retries = 1..if is_idempotent { ATTEMPTS_MAX } else { 1 };
             loop {

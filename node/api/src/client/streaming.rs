@@ -34,6 +34,7 @@ impl ApiClient {
                 async { read_response(send(socket, request).await?).await }.await
             }
             Self::Remote(server) => server.send(request).await,
+            Self::Ssh(_) => Err(CommandError::refused("run this command on a server"))?,
         };
         let response = response.map_err(UploadError::Interrupted)?;
         response.decode(route.decode).map_err(|error| match (response.status, error.exit) {

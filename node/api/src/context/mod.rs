@@ -7,7 +7,7 @@ mod console;
 mod progress;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::client::ApiClient;
 
@@ -39,8 +39,16 @@ impl ClientContext {
 const USER_NAME_VARIABLES: [&str; 5] =
     ["SUDO_USER", "GITHUB_ACTOR", "GITLAB_USER_LOGIN", "CIRCLE_USERNAME", "USER"];
 
+static LOGIN_NAME: OnceLock<String> = OnceLock::new();
+
+/// Names the user of a laptop by their login on the server, as `sudo` does there.
+pub fn set_login_name(name: &str) {
+    LOGIN_NAME.get_or_init(|| name.to_owned());
+}
+
 /// Returns the name of the user, for the audit log.
 pub fn user_name() -> String {
-    let name = USER_NAME_VARIABLES.iter().find_map(|variable| std::env::var(variable).ok());
+    let from_environment = || USER_NAME_VARIABLES.iter().find_map(|it| std::env::var(it).ok());
+    let name = LOGIN_NAME.get().cloned().or_else(from_environment);
     name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()))
 }

@@ -1,6 +1,7 @@
 //! Using baton from a laptop: a machine outside the mesh, with a user who is not root.
 
 mod builds;
+mod channel;
 mod commands;
 mod lost_connections;
 pub(crate) mod readme;

@@ -12,7 +12,7 @@ const CREATE: &str = "baton group create shop --kind php --servers web1 --port 8
 const KILLING_WRAPPER: &str = r#"#!/bin/sh
 PATH=/usr/sbin:/usr/bin:/sbin:/bin "${0##*/}" "$@"; code=$?
 case "${0##*/} $*" in apt-get* | dpkg*--configure* | systemctl\ enable* | systemctl*reload* | nginx\ -t* | id\ -gn*)
-  if grep -qa setup-step /proc/$PPID/cmdline && ! grep -qsxF "$0 $*" /root/killed; then echo "$0 $*" >>/root/killed; kill -9 $PPID; fi
+  if grep -qa api-stdio /proc/$PPID/cmdline && ! grep -qsxF "$0 $*" /root/killed; then echo "$0 $*" >>/root/killed; kill -9 $PPID; fi
 esac
 exit $code
 "#;
