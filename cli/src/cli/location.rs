@@ -127,8 +127,7 @@ impl Command {
                 | group::GroupSubcommand::Apply(_)
                 | group::GroupSubcommand::Convert(_)
                 | group::GroupSubcommand::Remove(_),
-            )
-            | Self::Web(_) => Client,
+            ) => Client,
             Self::Deploy(_) | Self::Plan(_) => Split(LocalRequirement::Nothing),
             Self::Logs(arguments) => Split(node_unless(arguments.has_server_option())),
             Self::Run(arguments) => Split(node_unless(arguments.names_server())),
@@ -140,7 +139,8 @@ impl Command {
             | Self::Env(env::EnvSubcommand::Import { .. })
             | Self::Adopt(_)
             | Self::Upgrade(_)
-            | Self::Doctor => Split(LocalRequirement::Node),
+            | Self::Doctor
+            | Self::Web(_) => Split(LocalRequirement::Node),
 
             Self::Guard(arguments) if arguments.all => Split(LocalRequirement::Node),
             Self::Guard(_) => NamedServer(RelayInput::Inherit),

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::ssh::log_out;
+use crate::terminal::signals::before_interruption;
 use baton_api::exit::{CommandError, Exit, shell_exit_code};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -177,7 +179,7 @@ pub fn run() -> ExitCode {
     let code = task_result
         .unwrap_or_else(|panic| Err(CommandError::error(panic)))
         .unwrap_or_else(report_failure);
-    crate::ssh::log_out();
+    log_out();
     // Blocked tasks must not keep the process from exiting. In the daemon, the shutdown also kills
     // the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_TIMEOUT } else { Duration::ZERO });
@@ -214,7 +216,8 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
     if let Some(laptop) = &shared.laptop {
         baton_api::shell::set_context(laptop.shell_context(shared.mesh.as_ref()));
     }
-    if matches!(location, CommandLocation::Client) {
+    if matches!(location, CommandLocation::Client) && shared.laptop.is_some() {
+        before_interruption(log_out)?;
         shared = shared.connect()?;
     }
     let relay_target = match (&shared.laptop, location) {

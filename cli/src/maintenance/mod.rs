@@ -21,7 +21,6 @@ use baton_api::wait::observe_until;
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_document::policy::cap::Cap;
-use baton_operations::guard_outcome::PARTLY_BACK;
 use baton_rollout::maintenance::state::{MaintenanceKind, WorkState};
 
 use crate::terminal::output::eprint_line;
@@ -155,8 +154,8 @@ async fn check_last_report(client: &ApiClient, server: &str) -> Result<(), Comma
         return Ok(());
     }
     let message = format!(
-        "the maintenance of {server} {PARTLY_BACK}: {}. The next rollout can \
-         repair them",
+        "the maintenance of {server} is over, but not all of its services are in use: {}. The next \
+         rollout can repair them",
         unavailable.join("; ")
     );
     Err(CommandError { message, exit: Exit::Paused })

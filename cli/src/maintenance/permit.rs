@@ -10,7 +10,6 @@ use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::MaintenanceId;
-use baton_operations::guard_outcome::COMMAND_SUCCEEDED;
 use baton_rollout::maintenance::state::WorkState;
 
 use super::wait::{MaintenanceGoal, WaitOutcome, wait};
@@ -116,8 +115,8 @@ pub async fn finish(
         WaitOutcome::Interrupted(_, blocker) => {
             let blocker = blocker.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!(
-                "{COMMAND_SUCCEEDED} {server} is not back{blocker}. Its permit closes once all \
-                 services are ready. To leave them to the next rollout: {}",
+                "the command has succeeded, but {server} is not back{blocker}. Its permit closes \
+                 once all services are ready. To leave them to the next rollout: {}",
                 suggest(Fix::return_server(server))
             );
             Err(CommandError { message, exit: Exit::Paused })

@@ -11,8 +11,9 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use futures::FutureExt as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::sync::oneshot;
 
-use super::{Input, SshSession, progress};
+use super::{Input, ScriptOutput, SshSession, progress};
 
 /// Each server takes seven file descriptors, and macOS starts a process with 256. This is the most
 /// that it allows.
@@ -37,23 +38,26 @@ impl SshSession {
         let ((requests, input), (output, mut responses)) = (pipe()?, pipe()?);
         let requests = Input::File(OwnedFd::from(requests).into());
         let (child, server) = (self.start("exec baton api-stdio -o json", requests)?, self.clone());
-        let process = tokio::task::spawn_blocking(move || {
-            let failed = progress::forward(&server, child, &mut responses)?.to_error(&server.host);
-            // Only the parser of the command line exits with this code.
-            if failed.exit != Exit::Refused {
-                return Ok(failed);
-            }
-            Ok(CommandError::refused(format!(
-                "{}: its baton is older than this one. First: {}",
-                server.host,
-                suggest(Fix::upgrade())
-            )))
+        let (sender, exit) = oneshot::channel();
+        // Not in the runtime's pool, which has a limit, because this lasts as long as the command.
+        std::thread::spawn(move || {
+            let output = progress::forward(&server, child, &mut responses);
+            sender.send(output.map_or_else(|lost| lost, |it| server.explain_exit(&it)))
         });
-        let exit = process.map(|result| match result {
-            Ok(Ok(failed) | Err(failed)) => failed,
-            Err(panic) => CommandError::error(panic),
-        });
+        let exit = exit.map(|reason| reason.unwrap_or_else(CommandError::error));
         Ok(GatewayProcess { input, output, exit: exit.boxed() })
+    }
+
+    fn explain_exit(&self, output: &ScriptOutput) -> CommandError {
+        match output.to_error(&self.host) {
+            // Only the parser of the command line exits with this code.
+            CommandError { exit: Exit::Refused, .. } => CommandError::refused(format!(
+                "{}: its baton is older than this one. First: {}",
+                self.host,
+                suggest(Fix::upgrade())
+            )),
+            failed => failed,
+        }
     }
 }
 

@@ -89,7 +89,7 @@ pub enum Input<'a> {
 /// Exit status and output of a finished script.
 pub struct ScriptOutput {
     pub succeeded: bool,
-    status: ExitStatus,
+    pub status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
 }

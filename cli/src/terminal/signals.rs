@@ -71,6 +71,17 @@ pub fn before_hangup(cleanup: fn()) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Runs `cleanup` before any of the [`Signals`] ends this process, even at a prompt.
+pub fn before_interruption(cleanup: fn()) -> Result<(), CommandError> {
+    let mut signals = Signals::catch()?;
+    tokio::spawn(async move {
+        let signal = signals.next().await;
+        cleanup();
+        std::process::exit(128 + signal.as_raw());
+    });
+    Ok(())
+}
+
 /// Waits until both standard output and standard error have lost their reader.
 pub async fn output_closed() {
     loop {

@@ -5,8 +5,7 @@
 //! - [`preview`]: what a change of a group's document would do
 //! - [`deploy_queue`]: the order of the deployments that wait
 //! - [`follow`]: which commit of a repository a follower deploys
-//! - [`workflow`]: plans for work on several servers; [`guard_outcome`]: how one step of it has
-//!   ended
+//! - [`workflow`]: plans for work on several servers
 //! - [`address_choice`], [`proxy_chain`]: how a balancer reaches a server, and whom it trusts
 //! - [`shared_storage`]: whether servers see the same data
 
@@ -14,7 +13,6 @@ pub mod address_choice;
 pub mod deploy_queue;
 pub mod events;
 pub mod follow;
-pub mod guard_outcome;
 pub mod monitor;
 pub mod preview;
 pub mod proxy_chain;

@@ -12,11 +12,11 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_api::wait::{Unmet, block_until};
-use baton_operations::guard_outcome::GuardOutcome;
 use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::Arguments;
+use super::outcome::GuardOutcome;
 use super::progress::{GuardProgress, ServerProgress};
 use crate::laptop::relay::RelayedCommand;
 use crate::options::global::GlobalOptions;
@@ -83,6 +83,7 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         let args = [
             "guard".to_owned(),
             "--output=json".to_owned(),
+            "--report-outcome".to_owned(),
             format!("--group={group}"),
             format!("--timeout={}s", arguments.timeout.as_secs()),
         ];
@@ -138,9 +139,9 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
 }
 
 impl GuardRun {
-    /// Runs `baton guard` on the server. Returns its outcome, and its output without the
-    /// progress messages about the permit.
-    fn run_guard(&self) -> Result<(GuardOutcome, String), CommandError> {
+    /// Runs `baton guard` on the server. Returns its outcome unless it was cut off, and its output
+    /// without the progress messages about the permit.
+    fn run_guard(&self) -> Result<(Option<GuardOutcome>, String), CommandError> {
         let (result, back_message) = (
             self.server.run(&self.command_line, Input::Empty)?,
             format!("{} is back in service", self.name),
@@ -149,22 +150,25 @@ impl GuardRun {
             serde_json::from_slice::<MaintenanceView>(line.as_bytes()).is_err()
                 && *line != back_message
         });
-        let lines = Vec::from_iter(result.stdout.lines().chain(errors));
-        let output = Vec::from_iter(lines.iter().map(|line| format!("{}: {line}", self.name)));
-        Ok((GuardOutcome::parse(result.succeeded, lines), output.join("\n")))
+        let (stdout, outcome) = GuardOutcome::split_off(&result.stdout);
+        let lines = stdout.lines().chain(errors);
+        let output = Vec::from_iter(lines.map(|line| format!("{}: {line}", self.name)));
+        // These are the codes of a baton that is too old for the options, or missing.
+        let has_not_begun = matches!(result.status.code(), Some(2 | 127));
+        Ok((outcome.or(has_not_begun.then_some(GuardOutcome::Failed)), output.join("\n")))
     }
 
     async fn run_command(&self) -> Result<&'static str, CommandError> {
         let (outcome, message) = self.run_guard()?;
         match outcome {
-            GuardOutcome::Succeeded | GuardOutcome::NoRebootNeeded => {
+            Some(GuardOutcome::Succeeded | GuardOutcome::NoRebootNeeded) => {
                 printable(&message).lines().for_each(eprint_line);
                 return Ok("is back in service");
             }
-            GuardOutcome::NotBack => {
+            Some(GuardOutcome::NotBack) => {
                 self.progress.lock().await.record(&self.name, ServerProgress::Done)?
             }
-            GuardOutcome::Failed | GuardOutcome::Cut => {}
+            Some(GuardOutcome::Failed) | None => {}
         }
         Err(CommandError { exit: Exit::Paused, message })
     }
@@ -182,16 +186,16 @@ impl GuardRun {
         let guard_result = if initial_boot_id == current_boot_id {
             self.run_guard()
         } else {
-            Ok((GuardOutcome::Succeeded, String::new()))
+            Ok((Some(GuardOutcome::Succeeded), String::new()))
         };
-        if let Ok((GuardOutcome::Failed | GuardOutcome::NotBack, message)) = &guard_result {
+        if let Ok((Some(GuardOutcome::Failed | GuardOutcome::NotBack), message)) = &guard_result {
             return Err(CommandError { exit: Exit::Paused, message: message.clone() });
         }
         if tokio::task::block_in_place(|| self.await_return())? != initial_boot_id {
             return Ok("has rebooted, and is back in service");
         }
         match guard_result? {
-            (GuardOutcome::NoRebootNeeded, _) => Ok("needs no reboot"),
+            (Some(GuardOutcome::NoRebootNeeded), _) => Ok("needs no reboot"),
             (_, output) => {
                 Err(CommandError::error(format!("{output}\n{} has not rebooted", self.name)))
             }

@@ -4,6 +4,7 @@
 //! It first waits for a permit: the mesh's permission to take this server out of service.
 
 mod all;
+mod outcome;
 mod progress;
 mod reboot;
 
@@ -15,13 +16,13 @@ use std::time::Duration;
 use baton_api::exit::{CommandError, Exit, shell_exit_code};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_base::id::GroupName;
+use baton_base::id::{GroupName, MaintenanceId};
 use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
-use baton_operations::guard_outcome::NO_REBOOT;
 use baton_provision::provisioning::apt;
 use baton_rollout::maintenance::state::WorkState;
 use baton_service::adopted::changes;
+use outcome::GuardOutcome;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::task::block_in_place;
@@ -62,6 +63,9 @@ pub struct Arguments {
     /// Go on under the permit of the same command, if that has failed. A laptop passes this with `--all`.
     #[arg(long, hide = true)]
     resume: bool,
+    /// Print the outcome as a last line of JSON. A laptop passes this with `--all`.
+    #[arg(long, hide = true)]
+    report_outcome: bool,
     /// Refuse to run the command if this server is not in this group. With --all, the group whose servers are meant.
     #[arg(short, long)]
     group: Option<GroupName>,
@@ -107,9 +111,38 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
     if arguments.all {
         return all::run(globals, &arguments).await.map(Into::into);
     }
+    let (outcome, result) = match guard(globals, &arguments).await {
+        Ok(ending) => ending,
+        Err(failed) => (GuardOutcome::Failed, Err(failed)),
+    };
+    if arguments.report_outcome {
+        print_line(&outcome.to_report());
+    }
+    result
+}
+
+type Ending = (GuardOutcome, Result<ExitCode, CommandError>);
+
+/// Returns the server to service after work that has succeeded.
+async fn return_server(
+    globals: &GlobalOptions,
+    signals: &mut Signals,
+    permit_id: MaintenanceId,
+    server: &str,
+) -> Ending {
+    let result = finish(globals, signals, permit_id, server).await;
+    let outcome = match result.as_ref().map_err(|failed| failed.exit) {
+        Ok(_) => GuardOutcome::Succeeded,
+        Err(Exit::Paused) => GuardOutcome::NotBack,
+        Err(_) => GuardOutcome::Failed,
+    };
+    (outcome, result)
+}
+
+async fn guard(globals: &GlobalOptions, arguments: &Arguments) -> Result<Ending, CommandError> {
     if arguments.if_required && !reboot::is_required().await? {
-        eprint_line(NO_REBOOT);
-        return Ok(Exit::Done.into());
+        eprint_line("no update needs a reboot");
+        return Ok((GuardOutcome::NoRebootNeeded, Ok(Exit::Done.into())));
     }
     let server_name = local_server_name(globals, arguments.group.as_ref()).await?;
     if arguments.reboot && !arguments.allow_downtime {
@@ -131,13 +164,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
         false => take_permit(globals, &mut signals, &server_name, work, timeout).await?,
     };
     if arguments.reboot {
-        return reboot::run(globals, permit_id, &server_name).await;
+        let code = reboot::run(globals, permit_id, &server_name).await?;
+        return Ok((GuardOutcome::Succeeded, Ok(code)));
     }
     if arguments.upgrade {
         return match block_in_place(apt::upgrade) {
             Ok(summary) => {
                 print_line(&summary);
-                finish(globals, &mut signals, permit_id, &server_name).await
+                Ok(return_server(globals, &mut signals, permit_id, &server_name).await)
             }
             Err(cause) => {
                 let reason = "apt has failed".to_owned();
@@ -152,7 +186,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
     }
     match run_user_command(&arguments.command, &mut signals).await {
         Ok(status) if status.success() => {
-            finish(globals, &mut signals, permit_id, &server_name).await
+            Ok(return_server(globals, &mut signals, permit_id, &server_name).await)
         }
         Ok(status) => {
             report_with_retry(
@@ -167,7 +201,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
                 describe_status(status),
                 suggest(Fix::return_server(&server_name))
             ));
-            Ok(shell_exit_code(status))
+            Ok((GuardOutcome::Failed, Ok(shell_exit_code(status))))
         }
         Err(error) => {
             report_with_retry(globals, permit_id, WorkState::Returned, &server_name).await?;

@@ -31,7 +31,7 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
     run_as_user(laptop, "mkdir ~/model && echo 1 >~/model/weights", 0);
     let create = "baton group create models --servers web1 --directory /srv/model --yes";
     assert_eq!(logins_of(create), "web1");
-    assert_eq!(logins_of("baton server add web2 -g models --yes"), "web1 web2");
+    assert_eq!(logins_of(&create.replace("web1", "web1,web2")), "web1 web2");
     assert_eq!(logins_of("baton deploy ~/model -g models"), "web1");
     assert_eq!(logins_of("baton group remove models --yes"), "web1 web2");
     assert_eq!(laptop.output("find /tmp -name 'baton-ssh-*'"), "");
@@ -51,6 +51,10 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
         command.join().unwrap()
     });
     assert_contains_all(&output, &["the connection to dev@web1 was lost", "repeat this command"]);
+
+    let interrupted = "timeout --preserve-status -s INT 5 baton server add web2 -g web";
+    assert!(!run_as_user(laptop, interrupted, 130).contains("was lost"));
+    assert_eq!(laptop.output("find /tmp -name 'baton-ssh-*'"), "");
 
     web1.put_file("/usr/local/bin/baton", OLDER_BATON);
     web1.output("chmod +x /usr/local/bin/baton");
