@@ -82,3 +82,5 @@ pub mod user_data;
 pub mod visit;
 mod worker_limits;
 mod writable;
+
+pub use isolation::scratch::scratch_directories;

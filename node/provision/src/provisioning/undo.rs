@@ -19,7 +19,7 @@ use baton_host::build_caches;
 use baton_host::config::{Config, group_directory};
 use baton_service::container::{rescue, volumes};
 use baton_service::directory::GroupDirectory;
-use baton_service::{home, systemd};
+use baton_service::{home, scratch_directories, systemd};
 use serde::{Deserialize, Serialize};
 
 use super::change::{delete, path_error, reload_nginx, run_command};
@@ -142,6 +142,7 @@ impl Cleanup<'_> {
         // The daemon has deleted the releases. This removes only empty directories.
         service_directories().for_each(|service| _ = fs::remove_dir(service));
         if !remaining.service {
+            scratch_directories(self.group).iter().for_each(|path| self.remove_tree(path));
             self.list_data();
         }
         Ok(())
@@ -159,11 +160,16 @@ impl Cleanup<'_> {
             .for_each(|path| self.plan.note_kept_file(&cache_root.join(path)));
         let _ = fs::remove_dir(&cache_root); // only if it is empty, and neither a link nor a mount
         for path in caches::paths(self.group) {
-            if path.is_symlink() || baton_files::remove::tree(&path).is_err() {
-                self.plan.note_kept_file(&path);
-            }
+            self.remove_tree(&path);
         }
         Ok(())
+    }
+
+    /// Lists the directory instead if it is a link, or cannot be removed.
+    fn remove_tree(&mut self, path: &Path) {
+        if path.is_symlink() || baton_files::remove::tree(path).is_err() {
+            self.plan.note_kept_file(path);
+        }
     }
 
     fn remove_images(&mut self) -> Result<(), String> {

@@ -7,8 +7,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
-use baton_host::user::Owner;
+use baton_host::user::{Owner, service_user};
 
 use crate::directory::DirHandle;
 use crate::home::{HOMES_DIR, make_private_directory};
@@ -24,6 +25,11 @@ const CLEANUP_FILE: &str = "/etc/tmpfiles.d/baton.conf";
 /// These lie beside the home. In it, the service could replace them by a link, which systemd would mount.
 fn directory(purpose: &str, user: &str) -> PathBuf {
     Path::new(HOMES_DIR).join(purpose).join(user)
+}
+
+/// Returns the group's `/tmp` and the directory of its PHP sessions.
+pub fn scratch_directories(group: &GroupName) -> [PathBuf; 2] {
+    [".tmp", ".sessions"].map(|purpose| directory(purpose, &service_user(group.as_str())))
 }
 
 pub(super) fn exists(user: &str) -> bool {

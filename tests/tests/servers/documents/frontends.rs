@@ -37,6 +37,8 @@ fn single_server_changes_its_port_and_drops_its_local_nginx() {
     assert_eq!(distinct_responses(&lab, "http://web1/"), "ok web web1 9000");
     assert_all_were_served(&lab);
 
+    let let_in = format!("baton group set web --intended open-port:{}", lab["laptop"].address);
+    run_on_laptop(&lab, &let_in, 0);
     start_users(&lab, "http://web1:9000/");
     run_on_laptop(
         &lab,

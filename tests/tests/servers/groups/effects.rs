@@ -35,11 +35,14 @@ const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-po
 
 /// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`,
 /// `cloud` and `guide::files` test them.
-const OTHER_OPTIONS: [&str; 25] = [
+const OTHER_OPTIONS: [&str; 28] = [
     "--affinity",
     "--show-files",
     "--directory",
     "--activate",
+    "--check",
+    "--owner",
+    "--keep",
     "--request-timeout",
     "--max-upload",
     "--cdn",

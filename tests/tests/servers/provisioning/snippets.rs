@@ -49,7 +49,7 @@ fn password_snippet_applies_on_an_added_server_and_on_a_replaced_balancer() {
 
     let rejected = run_on_laptop(
         &lab,
-        "cp -r ~/lines ~/bad && echo 'nonsense;' >~/bad/site/own.conf && baton group set shop --lines ~/bad --yes",
+        "cp -r ~/lines ~/bad && echo 'nonsense;' >>~/bad/site/own.conf && baton group set shop --lines ~/bad --yes",
         1,
     );
     assert!(rejected.contains("the lines are not kept"), "{rejected}");
