@@ -120,6 +120,9 @@ pub async fn connect_members(
     group: &GroupName,
     names: &[NodeName],
 ) -> Result<Vec<ProvisionTarget>, CommandError> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
     let (nodes, mut servers) = (globals.client().nodes().await?, Vec::new());
     for name in names.iter().map(NodeName::as_str) {
         let node = nodes.iter().find(|it| it.name == name);

@@ -205,7 +205,8 @@ pub async fn await_joined(
         (globals.client(), |message| CommandError { exit: Exit::Paused, message });
     wait_until(JOIN_TIMEOUT, || async {
         let mut missing = servers.iter().map(NodeName::to_string).collect_set();
-        for node in client.nodes().await.unwrap_or_default() {
+        let (nodes, status) = tokio::join!(client.nodes(), client.status());
+        for node in nodes.unwrap_or_default() {
             if node.groups.iter().any(|it| it == group.as_str()) {
                 missing.remove(&node.name);
             }
@@ -218,7 +219,7 @@ pub async fn await_joined(
             ))
         })?;
         // Only a status from the leader lists the unreachable servers.
-        require(client.status().await.is_ok_and(|it| it.silent.is_some()), || {
+        require(status.is_ok_and(|it| it.silent.is_some()), || {
             paused(format!("the mesh has no leader: {}", suggest(Fix::doctor())))
         })
     })

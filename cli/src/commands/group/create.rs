@@ -52,8 +52,8 @@ async fn report(
     GroupChange { group, options, .. }: &GroupChange,
     AppliedChange { previous_settings: settings_before, mut lines, .. }: AppliedChange,
 ) -> CommandResult {
-    let view = fetch_group(globals, group).await?;
-    warn_of_effects(globals, group).await;
+    let (view, ()) = tokio::join!(fetch_group(globals, group), warn_of_effects(globals, group));
+    let view = view?;
     lines.extend(next_step(&view, !options.persist.is_empty()));
     if lines.is_empty() {
         lines.push(format!("{group} is defined"));

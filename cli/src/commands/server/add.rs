@@ -63,7 +63,8 @@ pub async fn run(
     globals: &GlobalOptions,
     Arguments { hosts, group, like, consent, as_is, separate_files, package }: Arguments,
 ) -> CommandResult {
-    let status = globals.client().status().await?;
+    let client = globals.client();
+    let (status, nodes) = tokio::try_join!(client.status(), client.nodes())?;
     let group = &group.select(&status.groups)?;
     let view = find_group(status.groups.clone(), group)?;
     let settings = view.settings.clone();
@@ -79,7 +80,6 @@ pub async fn run(
             suggest(Fix::create_group(group).option("--port", "PORT"))
         )));
     }
-    let nodes = globals.client().nodes().await?;
     let serves_already = |host: &String| {
         let name = without_user(host);
         settings.servers.contains(name) && !view.held.contains_key(name)
@@ -146,15 +146,14 @@ pub async fn run(
         && servers::provision(globals, targets, |_| request.clone(), confirmation).await?;
     // Servers of the group that `--like` has changed, and whose service must restart.
     let changed: Vec<NodeName> = if is_provisioned { members } else { Vec::new() };
-    if !as_is {
-        check_alike(globals, group, &servers).await?;
-    }
-    check_requirements(globals, group, &servers).await?;
+    let alike = async { if as_is { Ok(()) } else { check_alike(globals, group, &servers).await } };
+    let (alike, fit) = tokio::join!(alike, check_requirements(globals, group, &servers));
+    alike.and(fit)?;
     // A server that has never served restarts by itself.
     for server in changed.iter().filter(|server| !view.obstacles.contains_key(server.as_str())) {
         restart(globals, group, server).await?;
     }
-    baton_provision::document::edit(&globals.client(), group, |document| {
+    baton_provision::document::edit(&client, group, |document| {
         document.servers.extend(servers.iter().cloned());
         document.port = port.or(document.port);
         document.separate_files |= separate_files;
@@ -162,7 +161,7 @@ pub async fn run(
     .await?;
     await_joined(globals, group, &servers).await?;
     for server in servers.iter().filter(|_| as_is) {
-        globals.client().waive_parity(group, server, &AdminRequest { person: user_name() }).await?;
+        client.waive_parity(group, server, &AdminRequest { person: user_name() }).await?;
     }
     if settings.behind.is_some() {
         crate::provision::balancers::finish_setup(globals, group, &[]).await?;
