@@ -46,7 +46,7 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
     let output = std::thread::scope(|threads| {
         let create = "baton group create web --servers web1,web2 --port 8000";
         let command = threads.spawn(|| run_as_user(laptop, create, 1));
-        web1.wait_for("baton group list | grep -w web");
+        web1.wait_for(r#"baton group list -o json | grep '"web"'"#);
         laptop.output("kill $(cat /tmp/proxy.web1)");
         command.join().unwrap()
     });
