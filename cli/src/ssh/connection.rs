@@ -138,7 +138,7 @@ impl SshMaster {
             let _ = kill_process(Pid::from_child(&master), Signal::TERM);
             let _ = master.wait();
         }
-        let _ = fs::remove_dir_all(&self.directory);
+        let _ = baton_files::remove::tree(&self.directory);
     }
 }
 
