@@ -30,6 +30,7 @@ mod shell;
 
 // The included files import from these crates, and need only a few of their files.
 extern crate self as baton_api;
+use baton_problem::fix;
 extern crate self as baton_host;
 
 // Stand-ins for what does not depend on the input, and would need I/O or further libraries.
@@ -50,9 +51,9 @@ mod nginx {
 use balancer_types as view;
 
 use balancer_types::{BalancerServer, BalancerView};
-use baton_files::text_file;
-use baton_document::policy::RolloutStrategy;
 use baton_base::slot::Slot;
+use baton_document::policy::RolloutStrategy;
+use baton_files::text_file;
 use haproxy_config::{edit, files, settings};
 use libfuzzer_sys::fuzz_target;
 

@@ -6,8 +6,8 @@
 use baton_base::codec;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::trust::takeover::SignedTakeover;
-use baton_rollout::state::ClusterState;
 use baton_rollout::log::signed_command::{CommandEnvelope, ExternallySignedCommand, SignedCommand};
+use baton_rollout::state::ClusterState;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -22,6 +22,7 @@ mod user {
 // The included files import from `baton_api`. This crate stands in for it, because they need only
 // two of its files.
 extern crate self as baton_api;
+use baton_problem::fix;
 
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;

@@ -52,14 +52,22 @@ fuzz_target!(|data: &[u8]| {
     let right_response = request.respond(&lens, |_| Some(data.to_vec())).unwrap();
     for response in [&right_response[..], data] {
         let (mut sources, mut dictionary) = Default::default();
-        SignatureIndex::new(&request, &lens, response).add_sources(data, &mut sources, &mut dictionary);
-        if let Some((patch, _)) = RangePatch::make(sources, &dictionary, data, compression::Effort::Quick) {
+        SignatureIndex::new(&request, &lens, response).add_sources(
+            data,
+            &mut sources,
+            &mut dictionary,
+        );
+        if let Some((patch, _)) =
+            RangePatch::make(sources, &dictionary, data, compression::Effort::Quick)
+        {
             let plain = patch.apply(data.len(), |_| Some(data.to_vec()));
             assert!(plain.as_deref() == Ok(data) || (plain.is_err() && response == data));
         }
     }
     // Random input rarely is a zstd frame, so valid frames with one changed byte are decoded too.
-    if let (Some(mut compressed), [offset, bits, ..]) = (compression::compress(data, compression::Effort::Quick), data) {
+    if let (Some(mut compressed), [offset, bits, ..]) =
+        (compression::compress(data, compression::Effort::Quick), data)
+    {
         assert_eq!(compression::decompress(&compressed, data.len()).as_deref(), Ok(data));
         let offset = usize::from(*offset) % compressed.len();
         compressed[offset] ^= bits;

@@ -22,8 +22,9 @@ use crate::laptop::relay::RelayedCommand;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::provision::queue::MaintenanceQueue;
-use crate::ssh::{Input, SshSession, block_on};
+use crate::ssh::{Input, SshSession, block_on, log_out};
 use crate::terminal::output::{eprint_line, print_done, printable};
+use crate::terminal::signals::before_interruption;
 
 /// How long a server may take to boot and get its services ready.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
@@ -106,6 +107,14 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         );
     }
     let (is_reboot, count) = (arguments.reboot, runs.len());
+    before_interruption(|| {
+        eprint_line(&format!(
+            "baton: interrupted. A server whose turn has begun may stay out of service: {}. To go \
+             on, repeat the command",
+            suggest(Fix::status())
+        ));
+        log_out();
+    })?;
     globals.print_progress(|| {
         format!(
             "{count} of {group} wait for their permits. To see what holds each one up: {}",

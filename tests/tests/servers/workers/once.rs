@@ -57,4 +57,13 @@ fn guard_all_stops_at_a_failure_and_resumes_from_there() {
     run_on_laptop(&lab, command, 0);
     assert_eq!(runs(), ["1", "2", "1"]);
     wait_for_beat(&lab, "web[12]");
+
+    let output = std::thread::scope(|threads| {
+        let slow = "baton guard --all -- sh -c 'touch /tmp/begun; sleep 60'";
+        let command = threads.spawn(|| run_on_laptop(&lab, slow, 130));
+        lab["web1"].wait_for("test -e /tmp/begun");
+        lab[LAPTOP].output("kill -INT $(pgrep -f '^baton guard')");
+        command.join().unwrap()
+    });
+    assert!(output.contains("may stay out of service"), "{output}");
 }
