@@ -7,8 +7,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::ssh::log_out;
-use crate::terminal::signals::before_interruption;
 use baton_api::exit::{CommandError, Exit, shell_exit_code};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -21,7 +19,9 @@ use crate::commands::{
 use crate::demo;
 use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
+use crate::ssh::log_out;
 use crate::terminal::output::eprint_line;
+use crate::terminal::signals::before_interruption;
 use location::CommandLocation;
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.

@@ -17,18 +17,14 @@ use baton_provision::provisioning::server_template::ServerTemplate;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use baton_traffic::site::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
-use futures::{StreamExt as _, stream};
 
 use super::reloads;
 use crate::options::global::GlobalOptions;
 use crate::options::value::enum_parser;
 use crate::provision::root;
-use crate::provision::setup::ServerSetup;
+use crate::provision::setup::{ServerSetup, run_all};
 use crate::ssh::SshSession;
 use crate::terminal::output::{confirm_explicitly, eprint_line, printable};
-
-/// Maximum number of servers that run a step at the same time.
-const CONCURRENCY: usize = 8;
 
 /// Options by which a script agrees to changes.
 #[derive(Clone, Debug, clap::Args)]
@@ -372,19 +368,13 @@ pub async fn provision(
     Ok(!names.is_empty())
 }
 
-/// Runs one call for each server, a few at a time. The error lists all servers that failed, and
-/// ends with `hint`.
+/// Like [`run_all`], but fails with the messages of all servers that failed, and then `hint`.
 pub async fn run_on_all<T: Send + 'static>(
     calls: Vec<impl Future<Output = Result<T, CommandError>> + Send + 'static>,
     hint: &str,
 ) -> Result<Vec<T>, CommandError> {
-    let run =
-        |call| async { tokio::spawn(call).await.unwrap_or_else(|it| Err(CommandError::error(it))) };
-    let results: Vec<_> = stream::iter(calls).map(run).buffered(CONCURRENCY).collect().await;
-    let failures = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
-    if let Some(first_failure) = failures.first() {
-        let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain([hint]));
-        return Err(CommandError { message: lines.join("\n"), exit: first_failure.exit });
-    }
-    results.into_iter().collect()
+    let (results, failures) = run_all(calls).await;
+    let Some(first_failure) = failures.first() else { return Ok(results) };
+    let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain([hint]));
+    Err(CommandError { message: lines.join("\n"), exit: first_failure.exit })
 }

@@ -1,6 +1,5 @@
 //! Repeats an adoption on the other servers of the group, and configures their balancer, over ssh.
 
-use crate::ssh::block_on;
 use baton_api::exit::CommandError;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::adoption::AdoptOptions;
@@ -8,7 +7,7 @@ use baton_provision::adoption::AdoptOptions;
 use super::Arguments;
 use crate::laptop::Laptop;
 use crate::laptop::relay::RelayedCommand;
-use crate::ssh::{Input, SshSession};
+use crate::ssh::{Input, SshSession, block_on};
 use crate::terminal::output::{confirm_default_yes, print_line};
 
 /// Path that the HAProxy packages of all distributions use.

@@ -31,6 +31,7 @@ use baton_mesh::trust::credential::{Rights, Scope};
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
+use super::servers::run_on_all;
 use crate::laptop::projects::ENTRY_SERVERS_MAX;
 use crate::options::global::GlobalOptions;
 use crate::package::{PackageSet, ServerPlatform};
@@ -53,7 +54,7 @@ const NO_GROUP_HINT: &str = "next, in your project's directory: baton new. Or, i
 
 /// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the
 /// tasks.
-async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<CommandError>)
+pub(super) async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<CommandError>)
 where
     T: Send + 'static,
     F: Future<Output = Result<T, CommandError>> + Send + 'static,
@@ -135,12 +136,8 @@ impl ServerSetup {
         }
         let set_up =
             |(host, remote)| set_up(globals.clone(), Arc::clone(&package_set), host, remote);
-        let (mut servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
-        if let Some(exit) = failures.first().map(|failed| failed.exit) {
-            let lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
-            let message = format!("{}\nThen repeat this command", lines.join("\n"));
-            return Err(CommandError { message, exit });
-        }
+        let tasks = servers.into_iter().map(set_up).collect();
+        let mut servers = run_on_all(tasks, "Then repeat this command").await?;
         // A laptop deploys through whichever of the first members responds, so they all need deploy
         // keys.
         let deployer_count = if founder.is_some() { ENTRY_SERVERS_MAX } else { 0 };
@@ -168,7 +165,7 @@ impl ServerSetup {
         Ok((servers, status))
     }
 
-    /// Joins the servers to the mesh, and returns each one's name in the mesh, and the options for it.
+    /// Joins the servers to the mesh. Returns each one's name there, with the options for calls on it.
     pub async fn add(
         self,
         globals: &GlobalOptions,

@@ -10,8 +10,9 @@ use baton_api::exit::CommandError;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use serde_json::json;
 
-use super::{ServerSetup, run_all};
+use super::ServerSetup;
 use crate::package::{PackageSet, ServerPlatform};
+use crate::provision::servers::run_on_all;
 use crate::ssh::{Input, SshSession, without_user};
 
 impl ServerSetup {
@@ -27,13 +28,7 @@ impl ServerSetup {
                 Ok((without_user(&remote.host).to_owned(), plan(&packages, &remote, requests)?))
             }
         };
-        let (plans, failures) = run_all(self.servers.iter().map(plan).collect()).await;
-        let Some(first_failure) = failures.first() else { return Ok(plans) };
-        let lines = Vec::from_iter(failures.iter().map(|failed| failed.message.as_str()));
-        Err(CommandError {
-            message: format!("{}\nNothing was changed", lines.join("\n")),
-            exit: first_failure.exit,
-        })
+        run_on_all(self.servers.iter().map(plan).collect(), "Nothing was changed").await
     }
 }
 

@@ -1,7 +1,6 @@
 //! The server's end of the API over `ssh`. It runs as root, passes calls of the API on to the
 //! daemon's socket, and runs root calls itself, so that the daemon provisions nothing.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 
 use futures::future::BoxFuture;
@@ -12,8 +11,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio_util::task::TaskTracker;
 
 use super::{ApiClient, BufferedResponse};
 use crate::exit::CommandError;
@@ -39,14 +38,12 @@ pub async fn serve(
     socket: PathBuf,
     call_root: impl Fn(String, Bytes) -> RootCall + Clone + Send + 'static,
 ) -> Result<(), CommandError> {
-    let (running, mut all_ended) = mpsc::channel::<Infallible>(1);
+    let root_calls = TaskTracker::new();
+    let running = root_calls.clone();
     let service = service_fn(move |request| {
         let (daemon, call_root, running) =
             (ApiClient::Local(socket.clone()), call_root.clone(), running.clone());
-        let start_root_call = move |name, arguments| {
-            let call = call_root(name, arguments);
-            tokio::spawn(async move { (call.await, running).0 })
-        };
+        let start_root_call = move |name, arguments| running.spawn(call_root(name, arguments));
         async move {
             let result = answer(request, &daemon, start_root_call).await;
             let BufferedResponse { status, bytes } = result.unwrap_or_else(|failed| {
@@ -59,7 +56,8 @@ pub async fn serve(
     let result = http2::Builder::new(TokioExecutor::new())
         .serve_connection(TokioIo::new(stream), service)
         .await;
-    all_ended.recv().await;
+    root_calls.close();
+    root_calls.wait().await;
     result.map_err(CommandError::error)
 }
 
@@ -88,7 +86,7 @@ mod tests {
     use futures::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::unix::pipe;
-    use tokio::sync::{Notify, oneshot};
+    use tokio::sync::{Notify, mpsc, oneshot};
 
     use super::*;
     use crate::client::ssh::{GatewayProcess, SshChannel};

@@ -34,7 +34,7 @@ struct ServiceCase {
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
 /// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`,
-/// `cloud` and `guide::files` test them.
+/// `cloud`, `guide::files` and `mesh::artifacts` test them.
 const OTHER_OPTIONS: [&str; 28] = [
     "--affinity",
     "--show-files",

@@ -24,6 +24,7 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
     let (laptop, web1) = (&lab[LAPTOP], &lab["web1"]);
     laptop.put_file("/home/ann/proxy", PROXY);
     laptop.put_file("/home/ann/.ssh/config", "ProxyCommand bash /home/ann/proxy %h\n");
+    web1.output("echo 'MaxSessions 4' >/etc/ssh/sshd_config.d/few.conf && systemctl restart ssh");
     let logins_of = |line: &str| {
         run_as_user(laptop, &format!("rm -f /tmp/logins; {line}"), 0);
         laptop.output("sort /tmp/logins | xargs")
@@ -58,7 +59,9 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
 
     web1.put_file("/usr/local/bin/baton", OLDER_BATON);
     web1.output("chmod +x /usr/local/bin/baton");
-    let refusal = run_as_user(laptop, "baton group remove web --yes", 2);
-    assert_contains_all(&refusal, &["dev@web1: its baton is older", "baton upgrade"]);
+    for line in ["baton group remove web --yes", "baton deploy ~/model -g web"] {
+        let refusal = run_as_user(laptop, line, 2);
+        assert_contains_all(&refusal, &["dev@web1: its baton is older", "baton upgrade"]);
+    }
     run_as_user(laptop, "baton status", 0);
 }
