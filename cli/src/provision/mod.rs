@@ -4,6 +4,7 @@ pub mod balancers;
 pub mod conversion;
 pub mod deployers;
 pub mod founding;
+pub mod parallel;
 pub mod proxy_trust;
 pub mod queue;
 pub mod reloads;

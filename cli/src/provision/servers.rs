@@ -18,11 +18,12 @@ use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use baton_traffic::site::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
 
+use super::parallel::run_on_all;
 use super::reloads;
 use crate::options::global::GlobalOptions;
 use crate::options::value::enum_parser;
 use crate::provision::root;
-use crate::provision::setup::{ServerSetup, run_all};
+use crate::provision::setup::ServerSetup;
 use crate::ssh::SshSession;
 use crate::terminal::output::{confirm_explicitly, eprint_line, printable};
 
@@ -366,15 +367,4 @@ pub async fn provision(
     }
     names.iter().for_each(|name| globals.print_progress(|| format!("{name}: prepared")));
     Ok(!names.is_empty())
-}
-
-/// Like [`run_all`], but fails with the messages of all servers that failed, and then `hint`.
-pub async fn run_on_all<T: Send + 'static>(
-    calls: Vec<impl Future<Output = Result<T, CommandError>> + Send + 'static>,
-    hint: &str,
-) -> Result<Vec<T>, CommandError> {
-    let (results, failures) = run_all(calls).await;
-    let Some(first_failure) = failures.first() else { return Ok(results) };
-    let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain([hint]));
-    Err(CommandError { message: lines.join("\n"), exit: first_failure.exit })
 }

@@ -9,7 +9,7 @@ use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_mesh::trust::credential::{Rights, Scope};
 use baton_source::monorepo::may_build;
-use futures::{FutureExt as _, TryFutureExt as _};
+use futures::TryFutureExt as _;
 use rustix::process::Signal;
 
 use super::upload;
@@ -50,16 +50,20 @@ pub async fn run(
     if let Some(url) = files.url() {
         return RelayedCommand::for_download(url)?.run(&laptop.connect()?).await;
     }
-    let status = laptop.status().shared();
-    let takes_plain = may_take_plain_release(status.clone(), &group, service.as_ref());
+    let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
     let architecture = laptop.server_architecture(&group, service.as_ref());
     let source =
         files.for_upload(&globals.client_context(), version, takes_plain, architecture).await?;
     let (mut server, will_build) = (laptop.connect()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
-    let status = status.await?;
+    let status = match will_build || checkout.is_some() {
+        true => Some(server.client().status().await?),
+        false => None,
+    };
     // The relayed command reports a problem with the group itself.
-    if let Ok(group) = group.clone().select_for(&status.groups, service.as_ref()) {
+    if let Some(status) = status
+        && let Ok(group) = group.clone().select_for(&status.groups, service.as_ref())
+    {
         if let Some(checkout) = checkout
             && let Ok(past_rollouts) = server.client().past_rollouts(&group).await
         {
@@ -130,22 +134,16 @@ fn can_sign_releases(globals: &GlobalOptions, server: &SshSession) -> bool {
     key.is_ok_and(|key| key.is_some_and(|(_, rights)| rights != Rights::for_commands(Scope::All)))
 }
 
-/// Returns whether a group has a plain release, or none yet. The server makes the whole check.
-/// Without a status, the files must not get the blame.
-pub async fn may_take_plain_release(
-    status: impl Future<Output = Result<MeshStatus, CommandError>>,
-    group: &GroupOption,
-    service: Option<&ServiceName>,
-) -> bool {
-    let Ok(status) = status.await else { return true };
-    let name = group.clone().select_for(&status.groups, service).ok();
-    let view = name.and_then(|name| status.group(&name));
-    view.is_some_and(|view| view.is_plain || view.version.is_none())
-}
-
 impl Laptop {
-    pub async fn status(&self) -> Result<MeshStatus, CommandError> {
-        self.connect()?.client().status().await
+    /// Returns whether a group has a plain release, or none yet. The server makes the whole check.
+    pub async fn may_take_plain_release(
+        &self,
+        group: &GroupOption,
+        service: Option<&ServiceName>,
+    ) -> Result<bool, CommandError> {
+        let status = self.connect()?.client().status().await?;
+        let view = status.group(&group.clone().select_for(&status.groups, service)?);
+        Ok(view.is_some_and(|view| view.is_plain || view.version.is_none()))
     }
 
     /// Returns the CPU architecture that all servers of a group have.

@@ -112,7 +112,7 @@ impl FileInput {
         &self,
         context: &ClientContext,
         group: Option<&GroupName>,
-        takes_plain_release: impl Future<Output = bool>,
+        takes_plain_release: impl Future<Output = Result<bool, CommandError>>,
         server_architecture: impl Future<Output = Result<Option<String>, CommandError>>,
     ) -> Result<ReleaseSource, CommandError> {
         let source = match &self.location {
@@ -143,7 +143,7 @@ impl FileInput {
         &self,
         context: &ClientContext,
         version: Option<&Version>,
-        takes_plain_release: impl Future<Output = bool>,
+        takes_plain_release: impl Future<Output = Result<bool, CommandError>>,
         server_architecture: impl Future<Output = Result<Option<String>, CommandError>>,
     ) -> Result<ReleaseSource, CommandError> {
         let source = self.fetch(context, None, takes_plain_release, server_architecture).await?;

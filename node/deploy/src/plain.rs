@@ -17,11 +17,9 @@ pub fn is_candidate(source: &ReleaseSource) -> bool {
         || (source.path.is_file() && !ReleaseFile::has_magic(&source.path))
 }
 
-/// Returns whether a group takes a plain release. A later request reports an error.
-pub async fn is_taken_by(context: &ClientContext, group: &GroupName) -> bool {
-    crate::plan::fetch(&context.client, group, None)
-        .await
-        .is_ok_and(|plan| plan.plain_service.is_some())
+/// Returns whether a group takes a plain release.
+pub async fn is_taken_by(context: &ClientContext, group: &GroupName) -> Result<bool, CommandError> {
+    Ok(crate::plan::fetch(&context.client, group, None).await?.plain_service.is_some())
 }
 
 /// Makes a plain release of a source if the planned group takes one. It then sets `service`, unless

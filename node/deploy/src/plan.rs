@@ -43,7 +43,7 @@ pub async fn preview(
             None
         }
         Input::Upload(upload) => {
-            let takes_plain = plain::is_taken_by(context, group).await;
+            let takes_plain = plain::is_taken_by(context, group).await?;
             Some(UploadReceiver::for_admins(&context.data_dir)?.open(*upload, takes_plain)?)
         }
         Input::Files(files) if files.url().is_some() => {

@@ -25,7 +25,7 @@ impl ReleaseSource {
     pub async fn with_linked_files(
         self,
         context: &ClientContext,
-        takes_plain_release: impl Future<Output = bool>,
+        takes_plain_release: impl Future<Output = Result<bool, CommandError>>,
     ) -> Result<Self, CommandError> {
         if self._checkout.is_some() || !self.is_directory_without_definition() {
             return Ok(self);
@@ -33,7 +33,7 @@ impl ReleaseSource {
         let is_followed =
             |link: &&PathBuf| leads_out(&self.path, link) && !self.path.join(link).is_dir();
         let links = Vec::from_iter(self.scan().links.iter().filter(is_followed).cloned());
-        if links.is_empty() || !takes_plain_release.await {
+        if links.is_empty() || !takes_plain_release.await? {
             return Ok(self);
         }
         problem::stop(&artifact::check_writers(&self.path))?;

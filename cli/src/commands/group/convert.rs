@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupArgument;
 use crate::provision::conversion;
+use crate::provision::parallel::run_on_all;
 use crate::provision::queue::MaintenanceQueue;
 use crate::provision::root;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
@@ -66,7 +67,7 @@ pub async fn run(
         let group = group.clone();
         async move { root::propose_conversion(&connection, group, target).await }
     });
-    let proposals = servers::run_on_all(calls.collect(), "Nothing was changed").await?;
+    let proposals = run_on_all(calls.collect(), "Nothing was changed").await?;
     let mut plans = Vec::from_iter(
         queue
             .plan

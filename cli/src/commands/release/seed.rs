@@ -12,7 +12,6 @@ use baton_deploy::spread::{ReleaseReceiver, ReleaseSpread};
 use baton_deploy::{build, plain, plan, seeding};
 use baton_source::definition::service_of;
 use clap::builder::ArgPredicate;
-use futures::FutureExt as _;
 use serde::Serialize;
 
 use crate::laptop::relay::{self, RelayedCommand};
@@ -23,7 +22,6 @@ use crate::options::value::parse_duration;
 use crate::provision::settings::find_group;
 use crate::terminal::output::{eprint_line, show};
 use crate::transfer;
-use crate::transfer::deployment::may_take_plain_release;
 
 /// Create a release from a directory, a file or an image, and spread it to a group's servers without activating it.
 ///
@@ -83,8 +81,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
                 plain::check_url(&context, &plan::fetch(&context.client, &name, None).await?)?;
             } else if let Some(laptop) = &globals.laptop {
-                let status = laptop.status().shared();
-                let takes_plain = may_take_plain_release(status.clone(), &group, service.as_ref());
+                let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
                 let (source, mut server) = (
                     files
                         .for_upload(
@@ -96,16 +93,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                         .await?,
                     laptop.connect()?,
                 );
-                // Upload nothing to a server that has not said whether it takes such files.
-                status.await?;
                 let other_servers = laptop.other_publishers(globals, &server);
                 return transfer::upload(globals, &mut server, other_servers, source)?
                     .run(&server)
                     .await;
             }
             let takes_plain = async {
-                let name = group.clone().resolve_for(&context.client, service.as_ref()).await;
-                let Ok(name) = name else { return false };
+                let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
                 plain::is_taken_by(&context, &name).await
             };
             let architecture = async {

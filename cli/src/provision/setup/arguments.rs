@@ -10,11 +10,12 @@ use baton_api::shell::suggest;
 use baton_mesh::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
+use super::ServerSetup;
 use super::host::SetupHost;
 use super::inventory::Inventory;
-use super::{ServerSetup, run_all};
 use crate::options::global::GlobalOptions;
 use crate::package::PackageSet;
+use crate::provision::parallel::run_all;
 use crate::provision::root;
 use crate::ssh::login::UNKNOWN_HOST_KEY;
 use crate::ssh::{Input, SshSession, parse_destination, run_local, sudo_user};

@@ -16,7 +16,6 @@ mod preview;
 pub mod saved_mesh;
 pub mod server;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,10 +27,9 @@ use baton_api::wait::observe_until;
 use baton_base::id::NodeName;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::{Rights, Scope};
-use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
-use super::servers::run_on_all;
+use super::parallel::run_on_all;
 use crate::laptop::projects::ENTRY_SERVERS_MAX;
 use crate::options::global::GlobalOptions;
 use crate::package::{PackageSet, ServerPlatform};
@@ -42,35 +40,12 @@ pub use arguments::SetupOptions;
 use config::ConfigWriteResult;
 use host::SetupHost;
 
-/// Number of servers that are set up at the same time. All get the package from this machine.
-const CONCURRENCY: usize = 8;
-
 /// How long a daemon that has just started may take to join the groups in its configuration.
 const GROUP_JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Next step to suggest if the mesh has no group yet.
 const NO_GROUP_HINT: &str = "next, in your project's directory: baton new. Or, if your service runs under systemd already: baton adopt UNIT -g GROUP (for a \
                     container: --container NAME)";
-
-/// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the
-/// tasks.
-pub(super) async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<CommandError>)
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, CommandError>> + Send + 'static,
-{
-    let run =
-        |task| async { tokio::spawn(task).await.unwrap_or_else(|it| Err(CommandError::error(it))) };
-    let outcomes: Vec<_> = stream::iter(tasks).map(run).buffered(CONCURRENCY).collect().await;
-    let (mut results, mut failures) = (Vec::new(), Vec::new());
-    for outcome in outcomes {
-        match outcome {
-            Ok(result) => results.push(result),
-            Err(failed) => failures.push(failed),
-        }
-    }
-    (results, failures)
-}
 
 /// The servers to set up, after a successful login on each.
 pub struct ServerSetup {

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::ServerSetup;
 use crate::package::{PackageSet, ServerPlatform};
-use crate::provision::servers::run_on_all;
+use crate::provision::parallel::run_on_all;
 use crate::ssh::{Input, SshSession, without_user};
 
 impl ServerSetup {

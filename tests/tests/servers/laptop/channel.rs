@@ -47,7 +47,8 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
     let output = std::thread::scope(|threads| {
         let create = "baton group create web --servers web1,web2 --port 8000";
         let command = threads.spawn(|| run_as_user(laptop, create, 1));
-        web1.wait_for(r#"baton group list -o json | grep '"web"'"#);
+        // The daemon restarts to join, and knows the group for good only after that.
+        web1.wait_for(r#"baton server list -o json | grep -F '"groups":["web"]'"#);
         laptop.output("kill $(cat /tmp/proxy.web1)");
         command.join().unwrap()
     });
@@ -59,7 +60,9 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
 
     web1.put_file("/usr/local/bin/baton", OLDER_BATON);
     web1.output("chmod +x /usr/local/bin/baton");
-    for line in ["baton group remove web --yes", "baton deploy ~/model -g web"] {
+    // Whether such a link is followed depends on the group, so the laptop must ask.
+    run_as_user(laptop, "mkdir ~/linked && ln -s ~/model/weights ~/linked", 0);
+    for line in ["baton group remove web --yes", "baton deploy ~/linked -g web"] {
         let refusal = run_as_user(laptop, line, 2);
         assert_contains_all(&refusal, &["dev@web1: its baton is older", "baton upgrade"]);
     }
