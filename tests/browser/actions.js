@@ -90,7 +90,7 @@ async function actions(page, errors, origin) {
   await give("Promote", "v3 on 3 servers");
   await shows("rollout of v3 done");
   await give("Roll back", "return to v2");
-  await shows("rollout of v2 done");
+  await shows("rollback from v3 to v2 done");
   deploy("v4");
   await shows("serving v4");
   await give("Roll back", "return to v2");

@@ -1,13 +1,26 @@
 //! Chromium as a user of an application in a lab. `tests/browser/journey.js` drives it.
 
+use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use serde::Serialize;
 use serde_json::json;
 
-use crate::binaries::find_installed;
+use crate::binaries::{find_installed, run};
 use crate::lab::LabServer;
+
+/// Runs a script in `tests/browser` to its end, with these environment variables.
+#[track_caller]
+pub fn run_script<'a>(
+    variables: impl IntoIterator<Item = (&'a OsStr, &'a OsStr)>,
+    arguments: &[&str],
+) {
+    let Some((chromium, _)) = find_installed("chromium").zip(find_installed("npm")) else { return };
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/browser/run"));
+    command.envs(variables).args(arguments).env("CHROMIUM", chromium);
+    eprint!("{}", run(&mut command).assert_code(0).stdout);
+}
 
 /// Action of a user. Elements are named by CSS selectors.
 #[derive(Clone, Copy, Debug, Serialize)]

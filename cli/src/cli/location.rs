@@ -129,6 +129,7 @@ impl Command {
                 | group::GroupSubcommand::Remove(_),
             ) => Client,
             Self::Deploy(_) | Self::Plan(_) => Split(LocalRequirement::Nothing),
+            Self::Rollback(_) => Split(LocalRequirement::Node),
             Self::Logs(arguments) => Split(node_unless(arguments.has_server_option())),
             Self::Run(arguments) => Split(node_unless(arguments.names_server())),
             Self::Release(
@@ -195,7 +196,6 @@ impl Command {
                 | release::ReleaseSubcommand::Remove(_)
                 | release::ReleaseSubcommand::Scrub(_),
             )
-            | Self::Rollback(_)
             | Self::Status { .. }
             | Self::Restart(_)
             | Self::Drain(_)

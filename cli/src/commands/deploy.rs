@@ -26,8 +26,8 @@ use crate::provision::settings::fetch_group;
 use crate::terminal::output::show;
 use crate::terminal::signals::before_hangup;
 use crate::transfer::deployment::{self, RelayedDeployment};
-use crate::views::lost_commit;
 use crate::views::rollout::follow;
+use crate::views::{commits, lost_commit};
 
 /// Roll out a project, a directory, a file, an image or a seeded version, and wait for the end.
 ///
@@ -198,7 +198,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         let exit = follow(&context, globals.output, group, rollout, no_wait, timeout).await?;
         return Ok(if exit == Exit::RolledBack { Exit::Done } else { exit });
     }
-    problem::stop(&lost_commit(globals, &input, group).await)?;
+    problem::stop(&compare_checkout(globals, &input, group).await)?;
     let earlier_version = plain_version(globals, group).await?;
     let started_rollout = baton_deploy::deploy(&context, &input, &request).await?;
     let exit = follow(&context, globals.output, group, started_rollout, no_wait, timeout).await?;
@@ -226,10 +226,18 @@ async fn plain_version(
         .and_then(|view| view.version))
 }
 
-/// Errors are ignored, because the deployment reports them.
-async fn lost_commit(globals: &GlobalOptions, input: &Input, group: &GroupName) -> Option<Problem> {
-    let directory = input.directory().filter(|_| globals.remote_client.is_none())?;
-    let problem = lost_commit::find(directory, &globals.client().past_rollouts(group).await.ok()?)?;
+/// Prints what the checkout changes, and finds work that it would undo. Errors are ignored, because
+/// the deployment reports them.
+async fn compare_checkout(
+    globals: &GlobalOptions,
+    input: &Input,
+    group: &GroupName,
+) -> Option<Problem> {
+    let (directory, history) =
+        (input.directory()?, globals.client().past_rollouts(group).await.ok()?);
+    commits::print_deployment(globals, directory, &history);
+    let problem =
+        lost_commit::find(directory, &history).filter(|_| globals.remote_client.is_none())?;
     lost_commit::unless_intended(problem, &fetch_group(globals, group).await.ok()?)
 }
 
@@ -241,7 +249,7 @@ pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandR
     let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
     let mut plan = plan::preview(&context, &input, &request).await?;
     plan.problems.retain(|problem| problem.kind != ProblemKind::Freeze || !arguments.ignore_freeze);
-    plan.problems.extend(lost_commit(globals, &input, &request.group).await);
+    plan.problems.extend(compare_checkout(globals, &input, &request.group).await);
     show(globals.output, &plan, plan::describe);
     for warning in changes::hidden_change_warnings(&context.data_dir, Some(&request.group)) {
         globals.print_progress(|| warning);

@@ -62,7 +62,7 @@ pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResu
             });
         }
         JobSubcommand::Show { job, group } => {
-            let group = group.resolve(&client).await?;
+            let group = group.resolve_deployed(&client).await?;
             let is_match =
                 |view: &&JobView| view.group == group.as_str() && view.name == job.as_str();
             let unknown_job_error = || {

@@ -38,7 +38,7 @@ pub struct Arguments {
 /// Requests the restart, and waits for its end.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let (context, group) =
-        (globals.client_context(), &arguments.group.resolve_strict(&globals.client()).await?);
+        (globals.client_context(), &arguments.group.resolve_own_deployed(&globals.client()).await?);
     let started_rollout = baton_deploy::restart(&context, group, arguments.node).await?;
     follow(&context, globals.output, group, started_rollout, arguments.no_wait, arguments.timeout)
         .await

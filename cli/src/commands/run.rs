@@ -70,7 +70,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
         )
         .await;
     }
-    let group = group.resolve_strict(&globals.client()).await?;
+    let group = group.resolve_own_deployed(&globals.client()).await?;
     match globals.client().environment(&group).await? {
         ServiceEnvironment::Systemd { unit, settings } => {
             run_in_unit(
@@ -106,7 +106,7 @@ async fn connect_to_group(laptop: &Laptop, group: GroupOption) -> Result<SshSess
     let entry_server = laptop.connect()?;
     let client = entry_server.client();
     let (status, mut nodes) = tokio::try_join!(client.status(), client.nodes())?;
-    let group = group.select(&status.groups)?;
+    let group = group.select_deployed(&status.groups)?;
     nodes.retain(|node| node.groups.iter().any(|name| name == group.as_str()));
     match nodes.iter().find(|it| it.connected).filter(|_| nodes.iter().all(|it| it.id != status.id))
     {

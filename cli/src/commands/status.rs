@@ -169,7 +169,9 @@ fn format_versions(overview: &Overview, group: &GroupView) -> String {
     let mut servers: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (server, service) in overview.members(&group.name) {
         let label = match (service.state, &service.version) {
-            (ServiceState::Unknown, Some(version)) => format!("last known, {version} on"),
+            (ServiceState::Unknown, Some(version)) if group.serving.is_none() => {
+                format!("last known, {version} on")
+            }
             (ServiceState::Serving, Some(version)) => {
                 format!("{version} on")
             }
@@ -194,6 +196,12 @@ fn format_versions(overview: &Overview, group: &GroupView) -> String {
     let parts: Vec<_> = servers
         .into_iter()
         .map(format_state)
+        .chain(
+            group
+                .origin
+                .as_ref()
+                .map(|it| format!("commit {}, {}", it.marked_commit(), it.describe_change())),
+        )
         .chain(singleton_workers_text)
         .chain(last_rollout_text)
         .collect();

@@ -39,7 +39,7 @@ pub async fn run(globals: &GlobalOptions, command: TaskSubcommand) -> CommandRes
         TaskSubcommand::Again(selector) => (selector, false),
         TaskSubcommand::Done(selector) => (selector, true),
     };
-    let group = group.resolve(&globals.client()).await?;
+    let group = group.resolve_deployed(&globals.client()).await?;
     let request = TaskRequest { is_done, person: user_name() };
     globals.client().settle_task(&group, &task, &request).await?;
     let outcome = if is_done { "counts as done" } else { "runs again" };

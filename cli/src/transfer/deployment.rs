@@ -20,7 +20,7 @@ use crate::options::group::GroupOption;
 use crate::provision::root;
 use crate::ssh::{SshSession, block_on};
 use crate::terminal::output::eprint_line;
-use crate::views::lost_commit;
+use crate::views::{commits, lost_commit};
 
 /// A `baton deploy` or `baton plan` that a laptop relays to a server.
 pub struct RelayedDeployment<'a> {
@@ -67,6 +67,7 @@ pub async fn run(
         if let Some(checkout) = checkout
             && let Ok(past_rollouts) = server.client().past_rollouts(&group).await
         {
+            commits::print_deployment(globals, checkout, &past_rollouts);
             let finding = lost_commit::find(checkout, &past_rollouts).zip(status.group(&group));
             let problem =
                 finding.and_then(|(problem, view)| lost_commit::unless_intended(problem, view));

@@ -8,8 +8,8 @@ use baton_base::id::GateName;
 use baton_document::policy::RolloutStrategy;
 use baton_document::policy::absence::AbsentAfter;
 
-use super::format_commit;
 use crate::terminal::output::{joined_or_dash, or_dash, single_line, table};
+use baton_release::origin::Origin;
 
 pub fn groups_table(groups: &[GroupView]) -> String {
     let row = |group: &GroupView| {
@@ -23,7 +23,9 @@ pub fn groups_table(groups: &[GroupView]) -> String {
             format!(
                 "{}/{}",
                 or_unknown(
-                    group.serving.map(|serving| group.members.min(serving + group.settling))
+                    group
+                        .known_serving()
+                        .map(|serving| group.members.min(serving + group.settling))
                 ),
                 group.members
             ),
@@ -165,7 +167,7 @@ fn or_unknown(number: Option<usize>) -> String {
 fn versions(group: &GroupView) -> String {
     let mut versions = or_dash(group.version.as_ref());
     // The version of a release from a branch already starts with the commit.
-    let commit = group.origin.as_ref().map(format_commit);
+    let commit = group.origin.as_ref().map(Origin::marked_commit);
     if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
         versions.push_str(&format!(" ({commit})"));
     }

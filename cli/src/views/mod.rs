@@ -2,6 +2,7 @@
 
 mod batches;
 pub mod causes;
+pub mod commits;
 pub mod console;
 #[cfg(test)]
 pub mod fixtures;
@@ -13,7 +14,7 @@ mod start_failure;
 pub mod transfer;
 
 use baton_api::view::{AuditView, GateView, PastRolloutView, first_line, format_local_time};
-use baton_release::origin::{Origin, short_commit};
+use baton_release::origin::Origin;
 
 use crate::terminal::output::{or_dash, table};
 
@@ -24,14 +25,15 @@ pub fn rollouts_table(rollouts: &[PastRolloutView], with_groups: bool) -> String
             rollout.group.clone(),
             format_local_time(rollout.created_at),
             rollout.version.clone(),
-            or_dash(rollout.commit.as_deref().map(short_commit).as_ref()),
+            or_dash(rollout.origin.as_ref().map(Origin::marked_commit).as_ref()),
             or_dash(rollout.phase.as_ref()),
             rollout.requested_by(),
+            or_dash(rollout.origin.as_ref().map(Origin::describe_change).as_ref()),
             rollout.reason.as_deref().map_or("-", first_line).to_owned(),
         ];
         cells.into_iter().skip((!with_groups).into()).collect()
     };
-    let all_headings = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
+    let all_headings = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "CHANGE", "REASON"];
     let headings: Vec<_> = all_headings.into_iter().skip((!with_groups).into()).collect();
     table(&headings, &rollouts.iter().map(row).collect::<Vec<_>>())
 }
@@ -50,11 +52,6 @@ pub fn audit_table(entries: &[AuditView]) -> String {
     };
     let rows: Vec<_> = entries.iter().map(row).collect();
     table(&["ENTRY", "TIME", "NODE", "PERSON", "KEY", "WHAT"], &rows)
-}
-
-/// Returns the short commit id, with a plus sign if the checkout had uncommitted changes.
-pub fn format_commit(origin: &Origin) -> String {
-    format!("{}{}", origin.short_commit(), if origin.is_modified { "+" } else { "" })
 }
 
 /// Describes a gate with its last result.

@@ -238,7 +238,8 @@ impl MeshFixture {
         rng: &mut Rng,
     ) -> SimulatedRelease {
         let (commit, author) = (commit.to_owned(), "ann".to_owned());
-        let origin = Origin { repository: None, commit, author, is_modified: false };
+        let origin =
+            Origin { repository: None, commit, author, is_modified: false, subject: String::new() };
         self.release_from(number, Some((origin, version, sequence)), behavior, Vec::new(), rng)
     }
 

@@ -86,6 +86,9 @@ pub struct NodeHealth {
     pub disabled_units: Vec<String>,
     /// Most frequent error in the output of each service that has an alarm.
     pub frequent_errors: BTreeMap<GroupName, FrequentError>,
+    /// Releases of each group of plain files.
+    #[serde(default)]
+    pub directories: BTreeMap<GroupName, crate::view::DirectoryView>,
     /// Setup that the mesh does not have.
     pub local_setup: LocalSetup,
 }

@@ -54,8 +54,9 @@ use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
 use baton_api::problem::{self, ProblemKind};
 use baton_api::request::{Accepted, DeployRequest, RestartRequest, RolloutQuery};
+use baton_release::origin::Origin;
 use baton_service::adopted::changes;
-use baton_source::{ReleaseSource, artifact, definition, monorepo};
+use baton_source::{ReleaseSource, artifact, ci, definition, monorepo};
 use baton_upload::UploadReceiver;
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
@@ -196,7 +197,16 @@ async fn deploy_now(
     let file_state =
         || path.metadata().ok().filter(Metadata::is_file).map(|it| (it.len(), it.modified().ok()));
     let state_before = file_state();
-    let source = plain::select(context, source, &preflight.plan, &mut options.service)?;
+    let mut source = plain::select(context, source, &preflight.plan, &mut options.service)?;
+    if context.client.remote().is_some() {
+        // Without a version, the commit would be used as the version, and two directories from one
+        // CI job would count as one release.
+        let origin = source.origin.take().or_else(|| options.version.as_ref().and(ci::origin()));
+        source.origin = origin.map(|origin| match preflight.plan.takes_subject {
+            true => origin,
+            false => Origin { subject: String::new(), ..origin },
+        });
+    }
     let options = &options;
     if preflight.version_in_progress.is_none() || preflight.plan.previous.is_none() {
         // No release changes these problems, so they need not wait for a build.

@@ -32,7 +32,7 @@ use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
 use baton_rollout::legacy_text::is_version_taken;
-use baton_source::{ReleaseSource, ci, definition};
+use baton_source::{ReleaseSource, definition};
 use baton_upload::{SentUpload, Upload, UploadObserver, UploadTransport};
 use tokio::sync::mpsc;
 
@@ -184,12 +184,7 @@ async fn upload_as(
         source_kind: source.source_kind,
         follows,
         version,
-        // Without a version, the commit would be used as the version, and two directories from one
-        // CI job would count as one release.
-        origin: source
-            .origin
-            .clone()
-            .or_else(|| options.version.as_ref().and_then(|_| ci::origin())),
+        origin: source.origin.clone(),
     };
     let release = context
         .run_step("reading the files", || SignedRelease::make(server.signer(), new_release))?;

@@ -65,6 +65,16 @@ impl CommandExit {
         }
     }
 
+    pub(crate) fn describe_status(&self) -> String {
+        self.status.code().map_or_else(|| self.status.to_string(), |it| format!("exit code {it}"))
+    }
+
+    /// Returns the last lines of output, without secrets.
+    pub(crate) fn output(&self, secrets: &SecretRedactor) -> String {
+        Vec::from_iter(self.lines.iter().map(|line| truncate_line(&secrets.redact(line))))
+            .join("\n")
+    }
+
     pub(crate) fn describe_redacted(self, secrets: &SecretRedactor) -> String {
         Self { lines: self.lines.iter().map(|line| secrets.redact(line)).collect(), ..self }
             .to_string()
@@ -77,10 +87,7 @@ pub(crate) fn truncate_line(line: &str) -> String {
 
 impl fmt::Display for CommandExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.status.code() {
-            Some(code) => write!(f, "exit code {code}")?,
-            None => write!(f, "{}", self.status)?,
-        }
+        f.write_str(&self.describe_status())?;
         let mut lines = self.lines.iter().enumerate();
         lines.try_for_each(|(index, line)| {
             write!(f, "{} {}", if index == 0 { ":" } else { " |" }, truncate_line(line))

@@ -21,12 +21,17 @@ use super::consumer::{ConsumerUnits, UnitsState};
 use super::launch::{Audience, Launch, Launcher};
 use super::secrets::SecretRedactor;
 use super::{command, probe};
-use baton_host::config::{Hook, HooksConfig};
+use baton_base::slot::Slot;
+use baton_files::file::AtomicWriter;
+use baton_host::config::{Config, Hook, HooksConfig};
 use baton_host::executable;
 
 /// File in the service's state directory that is locked while a hook or an activation command runs.
 const LOCK_FILE: &str = "activating";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// File in the service's state directory with the last lines of the last activation command.
+const OUTPUT_FILE: &str = "activation.log";
 
 /// Longer checks would let the readiness of a release of files expire between two of them.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -37,8 +42,15 @@ const LOAD_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 const LOAD_TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
 const LOADED_BYTES_PER_SECOND: u64 = 10_000_000;
 
+/// Returns the last lines of a group's last activation command. Does blocking I/O.
+pub fn activation_output(config: &Config, group: &GroupName) -> String {
+    let directory = super::launch::state_dir(&config.run_dir, &Slot::First.with_name(group));
+    std::fs::read_to_string(directory.join(OUTPUT_FILE)).unwrap_or_default()
+}
+
 #[derive(Clone)]
 pub(crate) struct Hooks {
+    output_file: PathBuf,
     config: HooksConfig,
     activate: Option<String>,
     check: Option<String>,
@@ -54,6 +66,7 @@ pub(crate) struct Hooks {
 impl Hooks {
     pub(crate) fn new(launcher: &Launcher, node: NodeName, state_dir: &Path) -> Self {
         Self {
+            output_file: state_dir.join(OUTPUT_FILE),
             config: launcher.config.hooks.clone(),
             activate: launcher.config.activate.clone(),
             check: launcher.config.check.clone(),
@@ -81,7 +94,11 @@ impl Hooks {
         let hooks = self.clone();
         let run = async move {
             let Some(command) = command else { return Ok(()) };
-            let result = hooks.run_command(command, hooks.config.timeout).await;
+            let exit = hooks.run_command(command, hooks.config.timeout).await;
+            let result = exit.and_then(|exit| match exit.status.success() {
+                true => Ok(()),
+                false => Err(exit.describe_redacted(&hooks.secrets)),
+            });
             result.map_err(|error| {
                 format!("the hook {hook} failed: {error} (its output: journalctl -u baton)")
             })
@@ -97,7 +114,16 @@ impl Hooks {
             let span = tracing::info_span!("hook", name = "activate", group = %self.group);
             let run = self
                 .run_command(self.shell("activate", line, launch), self.config.activation_timeout);
-            run.instrument(span).await.map_err(|error| self.describe_failure(line, &error))?;
+            let exit = run.instrument(span).await.map_err(|it| self.describe_failure(line, &it))?;
+            let output = exit.output(&self.secrets);
+            let writer = AtomicWriter { access: Some(FileAccess::Private), is_durable: false };
+            if let Err(error) = writer.write(&self.output_file, output.as_bytes()) {
+                tracing::warn!(%error, "cannot keep the output of the activation");
+            }
+            if !exit.status.success() {
+                let error = format!("{}: {output}", exit.describe_status());
+                return Err(self.describe_failure(line, error.trim_end_matches(": ")));
+            }
         }
         let load_time =
             LOAD_TIMEOUT_MIN + Duration::from_secs(size_bytes / LOADED_BYTES_PER_SECOND);
@@ -166,7 +192,11 @@ impl Hooks {
         self.command(name, ("/bin/sh", &["-c", line].map(str::to_owned)), Some(launch))
     }
 
-    async fn run_command(&self, mut command: Command, time_limit: Duration) -> Result<(), String> {
+    async fn run_command(
+        &self,
+        mut command: Command,
+        time_limit: Duration,
+    ) -> Result<command::CommandExit, String> {
         let lock_file = self.lock_file.lock().await;
         let lock_error = |error| format!("{}: {error}", lock_file.display());
         // The command inherits the lock as its empty input, and so holds it if the daemon ends.
@@ -179,10 +209,13 @@ impl Hooks {
         let error = match result {
             Ok(Some(exit)) if exit.status.success() => {
                 tracing::info!("succeeded");
-                return Ok(());
+                return Ok(exit);
             }
             Ok(Some(exit)) => {
-                exit.with_unit_output(started_at).await.describe_redacted(&self.secrets)
+                let exit = exit.with_unit_output(started_at).await;
+                let (error, output) = (exit.describe_status(), exit.output(&self.secrets));
+                tracing::warn!(error, output, "failed");
+                return Ok(exit);
             }
             Ok(None) => format!("killed after {time_limit:?}"),
             Err(error) => format!("{program}: {error}"),

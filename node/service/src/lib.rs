@@ -80,6 +80,8 @@ mod trusted_proxies;
 pub mod unadopt_marker;
 pub mod user_data;
 pub mod visit;
+
+pub use hooks::activation_output;
 mod worker_limits;
 mod writable;
 

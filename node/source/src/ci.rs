@@ -3,7 +3,7 @@
 //! Asking git is not enough: many deployment jobs have no git, no checkout, or a checkout that
 //! belongs to another user.
 
-use baton_release::origin::Origin;
+use baton_release::origin::{Origin, subject_of};
 
 use super::git::without_credentials;
 use baton_api::context::user_name;
@@ -34,5 +34,6 @@ pub fn origin() -> Option<Origin> {
         commit,
         author: author.unwrap_or_else(user_name),
         is_modified: false,
+        subject: subject_of(&variable("CI_COMMIT_TITLE").unwrap_or_default()),
     })
 }

@@ -268,7 +268,7 @@ impl SeedContext {
             version: version.at("reserve a version in", self.store.root())?,
             sequence: highest_sequence.unwrap_or_default().next(),
             expires: None,
-            origin: seed.origin.clone(),
+            origin: baton_base::codec::without_fields_above(self.level, seed.origin.clone()),
             build: seed.build.clone(),
             excluded_paths: source_units.flat_map(|unit| unit.persist.clone()).collect(),
             source_kind: seed.source_kind,

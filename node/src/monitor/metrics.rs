@@ -310,8 +310,8 @@ impl MetricsBuilder {
         add_group_gauge("group_permits", "Open permits in the group.", |it| Some(it.permits))?;
         add_group_gauge(
             "group_serving_members",
-            "Servers that are proven to serve. Only on the leader.",
-            |it| it.serving,
+            "Servers that are proven to serve. Only on the leader, and while it can read a balancer.",
+            |it| it.known_serving(),
         )?;
         add_group_gauge(
             "group_down_members",

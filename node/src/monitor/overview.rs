@@ -24,7 +24,16 @@ pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, ApiError> {
         tokio::join!(monitor.node.query_leader(&LeaderQuery::Servers), latest_survey(monitor));
     let (leader_status, servers) = response.unzip();
     let status = survey.add_problems(merge_status(monitor, local.status, leader_status).await?);
-    Ok(Overview { status, servers: servers.unwrap_or(local.servers), ..local })
+    let mut servers: Vec<view::ServerView> = servers.unwrap_or(local.servers);
+    for health in survey.health.nodes {
+        let server = servers.iter_mut().find(|server| server.name == health.node);
+        for service in server.into_iter().flat_map(|server| &mut server.services) {
+            let mut directories = health.directories.iter();
+            let directory = directories.find(|(group, _)| group.as_str() == service.group);
+            service.directory = directory.map(|(_, view)| view.clone());
+        }
+    }
+    Ok(Overview { status, servers, ..local })
 }
 
 /// Returns the last survey (the self-checks that the leader has collected from all servers),

@@ -62,6 +62,9 @@ pub(super) struct StreamQuery {
 #[derive(Serialize)]
 struct PageUpdate {
     title: String,
+    /// Names for the header. A private page has them only after a sign-in.
+    mesh: Option<String>,
+    node: Option<String>,
     /// Ids of all sections, in order.
     order: Vec<String>,
     /// HTML of the sections that have changed, by id.
@@ -84,6 +87,8 @@ impl Viewer {
         let old_hashes = std::mem::take(&mut self.section_hashes);
         let mut update = PageUpdate {
             title: self.page.title(&overview),
+            mesh: overview.status.mesh.clone(),
+            node: overview.status.node.clone(),
             order: Vec::new(),
             changed: BTreeMap::new(),
         };

@@ -27,7 +27,8 @@ function connect() {
     main.innerHTML = invitation;
     document.title = "Sign in · baton";
     document.body.classList.remove("offline");
-    say("connection", "");
+    for (const id of ["connection", "verdict-aloud", "mesh", "node"]) say(id, "");
+    say("sign-in-reason", signOutReason);
     return;
   }
   const { signal } = (source = new AbortController());
@@ -40,7 +41,7 @@ function connect() {
 async function listen(signal) {
   const headers = session ? { Authorization: `Bearer ${session.token}` } : {};
   const response = await fetch(`/live?page=${encodeURIComponent(location.pathname)}`, { headers, signal });
-  if (response.status === 403) setSession(null);
+  if (response.status === 403) setSession(null, FORGOTTEN);
   if (!response.ok) return;
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -60,17 +61,20 @@ function lose() {
   disconnect();
   document.body.classList.add("offline");
   document.title = "No connection · baton";
-  say("connection", `No connection to this server. The page shows the state of ${updatedAt.toLocaleTimeString()}, and keeps trying.`);
+  say("connection", `No connection to ${byId("node").textContent || "this server"}. The page shows the state of ${updatedAt.toLocaleTimeString()}, and keeps trying.`);
+  say("verdict-aloud", "");
   timer = setTimeout(connect, RECONNECT_MS);
 }
 
-function update({ title, order, changed }) {
+function update({ title, mesh, node, order, changed }) {
   clearTimeout(timer);
   timer = setTimeout(lose, SILENT_MS);
   updatedAt = new Date();
   document.body.classList.remove("offline");
   document.title = title;
   say("connection", "");
+  say("mesh", mesh ?? "");
+  say("node", node ?? "");
   say("verdict-aloud", title.split(" · ")[0]);
   const sections = document.createElement("main");
   for (const id of order) {
@@ -79,7 +83,7 @@ function update({ title, order, changed }) {
     template.content.firstChild.id = id;
     sections.append(template.content);
   }
-  localize(sections);
+  complete(sections);
   morphChildren(main, sections);
 }
 
@@ -121,7 +125,9 @@ function morphChildren(old, next) {
 
 const times = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
-function localize(root) {
+// Adds local times, and the labels that the cells of a table show on a phone.
+function complete(root) {
+  for (const cell of root.querySelectorAll("td")) cell.dataset.label = cell.closest("table").rows[0].cells[cell.cellIndex].textContent;
   for (const time of root.querySelectorAll("time")) time.textContent = times.format(new Date(time.dateTime));
 }
 
@@ -129,14 +135,20 @@ function localize(root) {
 
 let session;
 let sessionTimer;
+let signOutReason = "";
 
-function setSession(next) {
+const FORGOTTEN = "Your sign-in has ended: the daemon was restarted, or many others have signed in since.";
+
+function setSession(next, reason = "") {
   session = next?.until > Date.now() ? next : null;
+  signOutReason = next && !session ? "Your sign-in has expired." : reason;
+  if (signOutReason && !isPrivate) tell(signOutReason);
+  document.body.classList.toggle("signed-out", !session);
   sessionStorage.setItem("session", JSON.stringify(session));
   document.body.classList.toggle("signed-in", Boolean(session));
   byId("person").textContent = session ? `Signed in as ${session.person}` : "";
   clearTimeout(sessionTimer);
-  if (session) sessionTimer = setTimeout(setSession, session.until - Date.now());
+  if (session) sessionTimer = setTimeout(setSession, session.until - Date.now(), { until: 0 });
   if (isPrivate) connect();
 }
 
@@ -147,7 +159,7 @@ async function call(method, path, body) {
   });
   const answer = await response.json().catch(() => ({ error: `the answer has status ${response.status}` }));
   if (response.ok) return answer;
-  if (response.status === 403 && path !== "/session") setSession(null);
+  if (response.status === 403 && path !== "/session") setSession(null, FORGOTTEN);
   throw new Error(answer.error);
 }
 
@@ -189,6 +201,7 @@ function ask(button) {
   say("question", asked.question);
   say("effect", asked.effect);
   say("confirm", asked.label);
+  say("pending", "");
   say("refusal", "");
   dialog.showModal();
 }
@@ -196,12 +209,15 @@ function ask(button) {
 async function give() {
   if (asked.isSent) return;
   const { group, order, state, label } = (asked = { ...asked, isSent: true });
+  say("pending", "Waiting for a majority of the voters to accept this…");
+  say("refusal", "");
   try {
     await call("POST", `/actions/${group}`, { order, state });
     dialog.close();
     tell(`${label}: the mesh has accepted your command for ${group}.`);
   } catch (error) {
     asked.isSent = false;
+    say("pending", "");
     say("refusal", error.message);
     if (!dialog.open) tell(`${label} on ${group}: ${error.message}`);
   }
@@ -214,7 +230,7 @@ byId("sign-out").addEventListener("click", signOut);
 document.addEventListener("visibilitychange", connect);
 addEventListener("hashchange", signIn);
 
-localize(main);
+complete(main);
 setSession(JSON.parse(sessionStorage.getItem("session")));
 signIn();
 if (!isPrivate) connect();

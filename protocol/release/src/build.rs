@@ -148,7 +148,7 @@ mod tests {
             repository: None,
             commit: commit.to_owned(),
             author: String::new(),
-            is_modified: false,
+            ..Origin::default()
         }
     }
 

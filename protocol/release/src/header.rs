@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::build::BuildRecord;
 use crate::format_v1::HeaderV1;
-use crate::origin::Origin;
+use crate::origin::{Origin, SUBJECT_CHARS_MAX};
 use baton_base::codec::{self, DecodeError, Field, or_format_v1};
 use baton_base::id::{Sequence, ServiceName, Version};
 use baton_base::limits::{
@@ -128,6 +128,8 @@ pub enum HeaderError {
     /// There are too many intended responses, or one is too long.
     #[error("a release has at most {INTENDED_MAX} intended answers, each of one short line")]
     Intended,
+    #[error("the subject of a commit has at most {SUBJECT_CHARS_MAX} characters")]
+    Subject,
     /// There are too many blocked paths, or one is invalid.
     #[error(transparent)]
     Closed(#[from] site::SiteRuleError),
@@ -174,6 +176,9 @@ impl Header {
         }
         if !self.intended_responses.is_within_limits() {
             return Err(HeaderError::Intended);
+        }
+        if self.origin.as_ref().is_some_and(|it| it.subject.chars().count() > SUBJECT_CHARS_MAX) {
+            return Err(HeaderError::Subject);
         }
         site::check_closed(&self.blocked_paths)?;
         let allowed_sizes = 1..=MANIFEST_PIECE_BYTES_MAX;

@@ -394,9 +394,27 @@ impl State {
         if path.starts_with("releases?") {
             return Some(self.releases.iter().rev().map(release).collect());
         }
+        if let Some(query) = path.strip_prefix("deployments?") {
+            let is_asked = |body: &Value| {
+                let text = |key: &str| body[key].as_str().unwrap_or_default().to_owned();
+                query.starts_with(&format!(
+                    "sha={}&environment={}&",
+                    text("ref"),
+                    text("environment")
+                ))
+            };
+            let reports = self.reported.iter().enumerate().rev();
+            let deployments = reports.filter(|(_, (_, body))| is_asked(body));
+            return Some(deployments.map(|(id, _)| json!({ "id": id })).collect());
+        }
+        if path.starts_with("deployments/") {
+            let statuses = format!("{REPOSITORY}{}", path.split('?').next()?);
+            let reports = self.reported.iter().filter(|(to, _)| *to == statuses);
+            return Some(reports.map(|(_, body)| body.clone()).collect());
+        }
         let tag = path.strip_prefix("commits/tags%2F")?.split('?').next()?;
-        let author = json!({ "name": "Ann" });
-        of_tag(tag).map(|tagged| json!({ "sha": tagged.commit, "commit": { "author": author } }))
+        let commit = json!({ "author": { "name": "Ann" }, "message": "Round prices\n\nTo cents." });
+        of_tag(tag).map(|tagged| json!({ "sha": tagged.commit, "commit": commit }))
     }
 
     fn handle_report(&mut self, path: &str, request: &Request) -> Response {
@@ -421,7 +439,10 @@ impl State {
             return error_response("422 Unprocessable Entity", &body);
         }
         self.reported.push((format!("{REPOSITORY}{path}"), body));
-        ("201 Created".to_owned(), json!({ "id": 7 }).to_string().into_bytes())
+        (
+            "201 Created".to_owned(),
+            json!({ "id": self.reported.len() - 1 }).to_string().into_bytes(),
+        )
     }
 
     /// Handles a request to the download host, which first redirects to itself.

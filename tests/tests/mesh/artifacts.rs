@@ -25,7 +25,7 @@ fn add_server(mesh: &mut TestMesh, settings: &str) {
 }
 
 /// Starts a mesh whose first node only seeds.
-fn start(servers: usize, settings: &str) -> TestMesh {
+pub(crate) fn start(servers: usize, settings: &str) -> TestMesh {
     let mut mesh = TestMesh::start(1, "1");
     (0..servers).for_each(|_| add_server(&mut mesh, settings));
     wait("all members", || {

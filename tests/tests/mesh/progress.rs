@@ -50,3 +50,27 @@ fn bytes_sent_include_the_portions_of_a_large_file() {
     let line = small.lines().find(|line| line.starts_with("sent ")).unwrap();
     assert!(line.ends_with("B between the servers") && !line.contains("MiB"), "{line}");
 }
+
+#[test]
+fn deployment_and_rollback_name_their_commits_and_lists_show_the_subject() {
+    let mesh = TestMesh::start(1, "1");
+    mesh.cli(0, &["group", "set", "web", "--allow-downtime"]).assert_code(0);
+    let source = mesh.release("v1", "");
+    let shell = |script: &str| {
+        let commit = "commit() { git add .; git -c user.name=team -c user.email=a@b commit -qm \"$1\" --allow-empty; }";
+        let script = format!("set -e; cd {source}; {commit}; {script}");
+        baton_tests::binaries::run(&mut mesh.shell(0, &script)).assert_code(0).stdout
+    };
+    assert!(!shell("git init -q; commit First; baton deploy .").contains("brings"));
+    let deployed = shell("commit 'Round prices'; commit 'Fix \u{1b}[2Jtax'; baton deploy .");
+    let rolled_back = shell("baton rollback");
+    for (output, heading) in [(deployed, "brings"), (rolled_back, "the rollback takes away")] {
+        let list = output.split_once(&format!("{heading} 2 commits:\n")).expect(&output).1;
+        let lines = Vec::from_iter(list.lines().take(2).map(|line| &line[15..]));
+        assert_eq!(lines, ["Fix  [2Jtax (team)", "Round prices (team)"]);
+    }
+    for command in ["rollout list", "release list", "status", "events"] {
+        let output = shell(&format!("baton {command}"));
+        assert!(output.contains("First (team)"), "{output}");
+    }
+}

@@ -6,7 +6,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::settings::SettingsRequest;
 use baton_api::shell::suggest;
-use baton_api::view::GroupView;
+use baton_api::view::{GroupView, list_names};
 use baton_api::wait::observe_until;
 use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
@@ -55,7 +55,7 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(20);
 ///   baton group set web --servers web1,web2 --port 9000 --second-port none
 #[derive(Debug, clap::Args)]
 pub struct SetArguments {
-    /// Group to change. It is created if it does not exist [default: the only group of the mesh].
+    /// Group to change [default: the only group of the mesh].
     group: Option<GroupName>,
     /// The same as GROUP, as other commands take it.
     #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]
@@ -89,6 +89,7 @@ impl SetArguments {
 pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandResult {
     let group_option = GroupOption { group: arguments.group.or(arguments.named) };
     let group = group_option.resolve(&globals.client()).await?;
+    reject_unknown_group(globals, &group).await?;
     let policy = arguments.policy;
     // This also refuses wrong values before anything is changed.
     let freeze = policy.applied_to(PolicyTable::default())?.freeze;
@@ -138,6 +139,24 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
             }
         };
     change.run(globals, report).await
+}
+
+/// A mistyped name must not create a group. The first group of a mesh cannot be a mistyped other one.
+async fn reject_unknown_group(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<(), CommandError> {
+    baton_deploy::await_group(&globals.client_context(), Some(group)).await;
+    let groups = globals.client().groups().await?;
+    let names = Vec::from_iter(groups.iter().map(|view| view.name.as_str()));
+    if names.is_empty() || names.contains(&group.as_str()) {
+        return Ok(());
+    }
+    Err(CommandError::refused(format!(
+        "there is no group {group}; the mesh has {}. To make a new one: {}",
+        list_names(&names),
+        suggest(Fix::create_group(group))
+    )))
 }
 
 fn warn_about_past_windows(globals: &GlobalOptions, freeze: &[FreezeWindow]) {

@@ -43,7 +43,7 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     let laptop = globals.laptop.as_ref().ok_or_else(|| CommandError::refused("--all works from a laptop, which has a login on each server: baton connect USER@SERVER"))?;
     let globals = &globals.connect()?;
     let status = globals.client().status().await?;
-    let group = GroupOption { group: arguments.group.clone() }.select(&status.groups)?;
+    let group = GroupOption { group: arguments.group.clone() }.select_deployed(&status.groups)?;
     let mut queue = MaintenanceQueue::for_group(globals, &status, &group).await?;
     let progress = GuardProgress::load(&format!(
         "{:?}{}",

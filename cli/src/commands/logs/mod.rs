@@ -124,7 +124,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         None if arguments.here => client.status().await?.node,
         requested_server => requested_server.clone(),
     };
-    let group = arguments.group.clone().resolve(&client).await?;
+    let group = arguments.group.clone().resolve_deployed(&client).await?;
     // A plain tail that is run directly on a server (not relayed from a laptop, and without
     // `--remote`) shows only that server's log.
     if arguments.is_plain_tail()
@@ -184,7 +184,7 @@ async fn is_readable_through_mesh(
     }
     // If the group cannot be resolved, skip ssh: the caller resolves it again and reports the
     // error.
-    let Ok(group) = arguments.group.clone().resolve(&client).await else { return true };
+    let Ok(group) = arguments.group.clone().resolve_deployed(&client).await else { return true };
     let response =
         client.output(&group, &host, &OutputQuery { lines: Some(0), ..Default::default() }).await;
     response

@@ -11,7 +11,7 @@ use baton_api::view::{ReleaseView, format_bytes};
 
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::{or_dash, short_id, show, table, yes_or_no};
-use crate::views::format_commit;
+use baton_release::origin::Origin;
 
 /// If more nodes than this hold a release, the table shows their number instead of their names.
 const LISTED_NODES_MAX: usize = 4;
@@ -51,8 +51,9 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
                 release.files.to_string(),
                 format_holders(release),
                 yes_or_no(release.registered),
-                or_dash(release.origin.as_ref().map(format_commit).as_ref()),
+                or_dash(release.origin.as_ref().map(Origin::marked_commit).as_ref()),
                 short_id(&release.id),
+                or_dash(release.origin.as_ref().map(Origin::describe_change).as_ref()),
             ]
         };
         let rows: Vec<_> = releases.iter().map(row).collect();
@@ -66,6 +67,7 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
             "REGISTERED",
             "COMMIT",
             "ID",
+            "CHANGE",
         ];
         table(&headings, &rows)
     });

@@ -8,6 +8,7 @@ use baton_api::view::format_bytes;
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::signed::{NewRelease, SignedRelease, signer};
 use baton_release::header::SourceKind;
+use baton_release::origin::Origin;
 use baton_source::ReleaseSource;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
@@ -73,7 +74,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     check_outside_source(&source.path, output_dir)?;
     let source = source.without_ignored(&context)?;
     source.warn_about_macos_files(&context);
-    let (directory, origin) = (source.path.clone(), source.origin.clone());
+    // The file may be meant for a mesh that cannot read a subject yet.
+    let origin = source.origin.clone().map(|it| Origin { subject: String::new(), ..it });
+    let directory = source.path.clone();
     let new_release = NewRelease {
         directory,
         service,

@@ -70,7 +70,7 @@ pub async fn run(globals: &GlobalOptions, command: RolloutSubcommand) -> Command
     let context = globals.client_context();
     match command {
         RolloutSubcommand::Show { on, wait: true, timeout } => {
-            let group = on.resolve(&context.client).await?;
+            let group = on.resolve_deployed(&context.client).await?;
             // Right after a push, the rollout that the user expects may not have started yet, so
             // say that this one is over.
             if let Ok(RolloutView { version, ended_at: Some(end_time), .. }) =
@@ -84,32 +84,48 @@ pub async fn run(globals: &GlobalOptions, command: RolloutSubcommand) -> Command
             wait(&context, &group, None, timeout).await
         }
         RolloutSubcommand::Show { on, .. } => {
-            let group = on.resolve(&context.client).await?;
+            let group = on.resolve_deployed(&context.client).await?;
             show(globals.output, &latest_rollout(globals, &group).await?, format_rollout);
             Ok(Exit::Done)
         }
         RolloutSubcommand::List(on) => {
-            let group = on.resolve(&context.client).await?;
+            let group = on.resolve_deployed(&context.client).await?;
             show(globals.output, &past_rollouts(globals, &group).await?, |past| {
                 rollouts_table(past, false)
             });
             Ok(Exit::Done)
         }
         RolloutSubcommand::Pause(on) => {
-            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Pause)
-                .await
+            run_operation(
+                globals,
+                &on.resolve_deployed(&context.client).await?,
+                RolloutOperation::Pause,
+            )
+            .await
         }
         RolloutSubcommand::Resume(on) => {
-            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Resume)
-                .await
+            run_operation(
+                globals,
+                &on.resolve_deployed(&context.client).await?,
+                RolloutOperation::Resume,
+            )
+            .await
         }
         RolloutSubcommand::Promote(on) => {
-            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Promote)
-                .await
+            run_operation(
+                globals,
+                &on.resolve_deployed(&context.client).await?,
+                RolloutOperation::Promote,
+            )
+            .await
         }
         RolloutSubcommand::Abort(on) => {
-            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Abort)
-                .await
+            run_operation(
+                globals,
+                &on.resolve_deployed(&context.client).await?,
+                RolloutOperation::Abort,
+            )
+            .await
         }
         RolloutSubcommand::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: user_name() };

@@ -8,17 +8,19 @@ use baton_api::fix::Fix;
 use baton_api::problem::{self, Problem, ProblemKind};
 use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::shell::suggest;
-use baton_api::view::{PastRolloutView, RolloutState, RolloutView};
+use baton_api::view::{RolloutState, RolloutView};
 use baton_base::id::GroupName;
 use baton_rollout::log::command::RolloutOperation;
 use baton_rollout::rollout::state::RolloutDirection;
 
-use super::{latest_rollout, past_rollouts, print_accepted, submit_operation};
+use super::{latest_rollout, print_accepted, submit_operation};
+use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::value::parse_duration;
 use crate::provision::settings::fetch_group;
 use crate::terminal::output::eprint_line;
+use crate::views::commits;
 use crate::views::rollout::follow;
 
 /// Short, because the plan only provides warnings, and a bad release may be serving visitors
@@ -63,6 +65,22 @@ pub struct Arguments {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let group = arguments.group.clone();
+    // Only this machine has the checkout. git is asked afterward, so that it delays no rollback.
+    let (exit, globals) = match &globals.laptop {
+        Some(laptop) => {
+            let server = laptop.connect()?;
+            (RelayedCommand::from_command_line()?.run(&server).await?, globals.on(&server))
+        }
+        None => (roll_back(globals, arguments).await?, globals.clone()),
+    };
+    if exit == Exit::Done && !relay::is_relayed() {
+        commits::print_rollback(&globals, group).await;
+    }
+    Ok(exit)
+}
+
+async fn roll_back(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { group, to, max_unavailable, allow_downtime, no_error_guard, no_wait, timeout } =
         arguments;
     globals.reject_with_remote(&[
@@ -70,7 +88,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         ("--allow-downtime", allow_downtime),
     ])?;
     let context = globals.client_context();
-    let group = group.resolve_strict(&context.client).await?;
+    let group = group.resolve_own_deployed(&context.client).await?;
     let last_rollout = latest_rollout(globals, &group).await?;
     if let Some(missing_leader) = &last_rollout.no_leader {
         eprint_line(&format!(
@@ -135,7 +153,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     let version = match to {
         Some(version) => version,
-        None => rollback_target(&last_rollout, &past_rollouts(globals, &group).await?)?,
+        None => rollback_target(&last_rollout)?,
     };
     warn_about_side_effects(globals, &group, Some(&version)).await;
     let started_rollout = baton_deploy::start_rollout(
@@ -175,38 +193,26 @@ async fn warn_about_side_effects(
 
 /// Returns the version that was in service before the last, finished rollout. Fails if that rollout
 /// was a rollback, because repeating the command must not bring back the bad release.
-fn rollback_target(
-    last_rollout: &RolloutView,
-    history: &[PastRolloutView],
-) -> Result<String, CommandError> {
+fn rollback_target(last_rollout: &RolloutView) -> Result<String, CommandError> {
+    let RolloutView { group, version, previous, back, .. } = last_rollout;
     if let Some(version) = &last_rollout.returns_to {
         return Ok(version.clone());
     }
-    if last_rollout.previous.is_some() && !last_rollout.back && !last_rollout.restart {
-        let RolloutView { group, version, .. } = last_rollout;
-        return Err(CommandError::refused(format!(
-            "{group} has gone back to {version} already. To choose another version: {}",
-            suggest(Fix::roll_back_to(group, "VERSION"))
-        )));
-    }
-    let (group, current_version) =
-        (&last_rollout.group, last_rollout.previous.as_ref().unwrap_or(&last_rollout.version));
-    // Suggest only a version from before the first rollout of the current one. The group has rolled
-    // back from the later ones.
-    let served_versions = history
-        .iter()
-        .rev()
-        .filter(|it| it.phase == Some(RolloutState::Done))
-        .map(|it| &it.version);
-    let earlier_version = served_versions.take_while(|it| *it != current_version).last();
-    Err(CommandError::refused(match earlier_version {
-        Some(version) => format!(
-            "{group} is back on {current_version} already. To go back further: {}",
-            suggest(Fix::roll_back_to(group, version))
-        ),
+    let current = previous.as_ref().filter(|_| *back).unwrap_or(version);
+    let to = |version| suggest(Fix::roll_back_to(group, version));
+    Err(CommandError::refused(match &last_rollout.earlier_version {
+        _ if last_rollout.rolls_back_from.is_some() && !back => {
+            format!(
+                "{group} has gone back to {version} already. To choose another version: {}",
+                to("VERSION")
+            )
+        }
+        Some(earlier) => {
+            format!("{group} is back on {current} already. To go back further: {}", to(earlier))
+        }
         None => format!(
-            "{group} has had no release before {current_version}. To choose one of baton release list: {}",
-            suggest(Fix::roll_back_to(group, "VERSION"))
+            "{group} keeps no release from before {current}. To choose one of baton release list: {}",
+            to("VERSION")
         ),
     }))
 }

@@ -103,7 +103,7 @@ fn render_overview(overview: &Overview, selected: Option<&str>, width: usize) ->
     )];
     lines.extend(notices(MessageLevel::Problem));
     for group in &status.groups {
-        let serving = group.serving.map_or("?".to_owned(), |count| count.to_string());
+        let serving = group.known_serving().map_or("?".to_owned(), |count| count.to_string());
         let selection_marker = if selected == Some(&group.name) { "▶ " } else { "" };
         let name = style(format!("{selection_marker}{}", single_line(&group.name))).bold();
         let facts = format!(

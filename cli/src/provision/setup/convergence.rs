@@ -27,8 +27,9 @@ pub(super) async fn wait_until_converged(
             !problem.servers.iter().all(|server| unreachable_servers.contains(server))
         });
         // With fewer than three members, no voter can be spared anyway.
-        let has_enough_voters =
-            observations.status.voters_to_spare > 0 || observations.status.members < 3;
+        let has_enough_voters = observations.status.voters_to_spare > 0
+            || observations.status.members < 3
+            || !observations.status.silent_voters().is_empty();
         // A daemon that has restarted for its new key is connected slightly before the leader has
         // its report.
         let all_reachable = observations

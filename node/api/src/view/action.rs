@@ -32,8 +32,13 @@ impl RolloutAction {
     }
 }
 
-/// Returns the commands that apply. `may_promote` says whether the current stage is complete.
-pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<RolloutAction> {
+/// Returns the commands that apply. `may_promote` says whether the current stage is complete, and
+/// `freeze` describes the freeze that the group is in.
+pub(super) fn available_actions(
+    view: &RolloutView,
+    may_promote: bool,
+    freeze: Option<String>,
+) -> Vec<RolloutAction> {
     let RolloutView { id, group, version, stage, back, over, switch, arrived, total, .. } = view;
     let is_paused = view.phase == RolloutState::Paused;
     let pace = format!("at most {} at once", view.limit.unwrap_or(1));
@@ -56,6 +61,9 @@ pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<Ro
             None => format!("All users of {group} will move to {version} at once."),
             Some(next) => format!("The next stage will begin: {version} on {next}."),
         };
+        let freeze =
+            freeze.map(|window| format!(" This overrides the freeze of {group}, {window}."));
+        let step = step + &freeze.unwrap_or_default();
         match view.awaits_approval {
             true => step,
             false => {
@@ -69,17 +77,20 @@ pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<Ro
              has, so {group} may run two versions."
         )
     });
-    let rollback = view.returns_to.as_ref().map(|previous| {
-        // After an aborted rollback, `version` is the one to return to.
-        let versions = if previous == version { "another version" } else { version };
+    let rollback = view.returns_to.as_ref().or(view.earlier_version.as_ref()).map(|previous| {
+        // Only a rollout that has completed, or that is under way, says what the servers run.
+        let is_known = previous != version && !back && view.phase != RolloutState::Aborted;
+        let versions = if is_known { version } else { "another version" };
         format!(
             "All servers of {group} that run {versions} will return to {previous}, {pace}. Tasks, such as a migration, will not be \
              undone."
         )
     });
-    let state = format!("{id}/{stage}/{back}/{over}/{switch:?}");
     let action = |(order, effect): (RolloutOperation, Option<String>)| {
-        Some(RolloutAction { order, effect: effect?, state: state.clone() })
+        // A confirmation holds only for the words that the admin has read.
+        let words = blake3::hash(effect.as_ref()?.as_bytes()).to_hex();
+        let state = format!("{id}/{stage}/{back}/{over}/{switch:?}/{words:.16}");
+        Some(RolloutAction { order, effect: effect?, state })
     };
     let effects = [
         (RolloutOperation::Pause, pause),

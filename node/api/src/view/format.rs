@@ -48,8 +48,8 @@ impl RolloutView {
         }
         match (&self.previous, self.back && !self.over) {
             (Some(previous), true) => format!("rollback from {} to {previous}", self.version),
-            (Some(previous), false) if self.ordered_back => {
-                format!("rollback from {previous} to {}", self.version)
+            _ if let Some(left) = &self.rolls_back_from => {
+                format!("rollback from {left} to {}", self.version)
             }
             _ if self.restart => format!("restart of {}", self.version),
             _ if self.catches_up => format!("catch-up with {}", self.version),

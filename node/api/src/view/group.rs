@@ -134,6 +134,8 @@ pub struct GroupView {
     pub orphaned_permits: BTreeMap<String, String>,
     /// Maintenance and freeze of the whole group, while they last.
     pub suspensions: BTreeMap<SuspensionKind, SuspensionView>,
+    /// Freeze or freeze window that the group is in now.
+    pub frozen: Option<String>,
     /// Servers that have not followed the beginning or the end of that maintenance.
     pub lags: BTreeMap<MaintenanceLag, Vec<String>>,
     /// Place of the workers with `once`, if the release has any.
@@ -341,6 +343,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         GroupView {
             states: states.collect_map(),
             suspensions: suspension::suspensions(group),
+            frozen: group.freeze_at(wall_time),
             lags: status.map(suspension::lags).unwrap_or_default(),
             once: status.and_then(suspension::once_workers),
             obstacles: member_blockers(local_node, now, (group_name, group)),

@@ -2,8 +2,9 @@
 
 use baton_base::id::GroupName;
 use baton_protocol::node::Node;
+use baton_release::origin::Origin;
 use baton_rollout::group::state::Group;
-use baton_rollout::rollout::state::Rollout;
+use baton_rollout::rollout::state::{Rollout, RolloutPhase};
 use baton_rollout::state::ClusterState;
 use baton_rollout::task::state::{RolloutTask, TaskOutcome};
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,10 @@ pub struct PastRolloutView {
     pub author: Option<String>,
     /// Repository of that commit, if known.
     pub repository: Option<String>,
+    /// That commit with its subject, also if files had changed since.
+    pub origin: Option<Origin>,
+    /// Version that the rollout was ordered to take away, if it is a rollback.
+    pub rolls_back_from: Option<String>,
     /// State in which the rollout ended, or is now.
     pub phase: Option<RolloutState>,
     /// Reason of that state, or why the group has left the version again.
@@ -66,8 +71,8 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
     let (cluster, group) = (node.cluster(), node.cluster().groups().get(name)?);
     let view = |rollout: &Rollout| {
         let release = cluster.releases().get(&rollout.release);
-        let origin = release.and_then(|release| release.header.origin.as_ref());
-        let origin = origin.filter(|origin| !origin.is_modified);
+        let any_origin = release.and_then(|release| release.header.origin.as_ref());
+        let origin = any_origin.filter(|origin| !origin.is_modified);
         let (phase, reason) = phase_and_reason(rollout);
         let audit_entry = cluster.audit().tail().find(|entry| entry.index == rollout.id.0);
         PastRolloutView {
@@ -77,6 +82,8 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
             commit: origin.map(|origin| origin.commit.clone()),
             author: origin.map(|origin| origin.author.clone()),
             repository: origin.and_then(|origin| origin.repository.clone()),
+            origin: any_origin.cloned(),
+            rolls_back_from: group.rolls_back_from(rollout).map(|it| cluster.version_of(it)),
             phase: Some(phase),
             reason: match (
                 &rollout.settings,
@@ -99,7 +106,7 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
     Some(group.rollouts.iter().rev().map(view).collect())
 }
 
-/// Returns a note for the history if the rollout was a restart, was replaced after a failure, had a
+/// Returns a note for the history if the rollout was a restart or a rollback, was replaced after a failure, had a
 /// failed task, or was reverted by an admin afterwards.
 fn history_note(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Option<String> {
     if rollout.is_restart {
@@ -112,13 +119,12 @@ fn history_note(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Opt
     if let Some(task) = rollout.tasks.iter().find(has_failed) {
         return Some(format!("after the task {} had failed", task.summary.name));
     }
-    let next_rollout = group.rollouts.iter().find(|it| it.id > rollout.id && !it.is_restart)?;
-    let sequence = |release| cluster.releases().get(&release).map(|it| it.header.sequence);
-    (sequence(next_rollout.release)? < sequence(rollout.release)?).then(|| {
-        format!(
-            "{} went back to {} afterwards",
-            next_rollout.person,
-            cluster.version_of(next_rollout.release)
-        )
-    })
+    if let Some(left) = group.rolls_back_from(rollout) {
+        return Some(format!("rollback from {}", cluster.version_of(left)));
+    }
+    let mut later = group.rollouts.iter().filter(|it| it.id > rollout.id && !it.is_restart);
+    let next = later.find(|it| it.phase == RolloutPhase::Done)?;
+    let version = cluster.version_of(next.release);
+    (group.rolls_back_from(next) == Some(rollout.release))
+        .then(|| format!("{} went back to {version} afterwards", next.person))
 }

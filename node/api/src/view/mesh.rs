@@ -51,7 +51,7 @@ pub struct MeshStatus {
     pub voters: Vec<String>,
     /// Member that has founded the mesh, unless it has left.
     pub founder: Option<String>,
-    /// Number of voters that can be lost without losing the quorum, with the links that exist.
+    /// Number of further voters that can be lost without losing the quorum, with the voters that answer and the links that exist.
     pub voters_to_spare: usize,
     /// Pairs of running members that lastingly have no connection to each other.
     pub missing_links: Vec<[String; 2]>,
@@ -202,6 +202,15 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
     missing_links.sort();
     let reported_faults =
         local_node.coordinator().into_iter().flat_map(|leader| leader.reports().write_faults(now));
+    let silent: Option<Vec<String>> = local_node.coordinator().map(|leader| {
+        let outages = leader.reports().unreachable_members(now, cluster).into_iter();
+        outages.map(|it| cluster.node_name(it.node)).collect_set().into_iter().collect()
+    });
+    let silent_voters = silent.iter().flatten().filter(|name| voters.contains(name)).count();
+    let voters_to_spare = match local_node.leader() {
+        Some(_) => links.voters_to_spare(now, &voter_nodes).saturating_sub(silent_voters),
+        None => 0,
+    };
     MeshStatus {
         mesh: cluster.mesh().map(|(_, name)| name.to_string()),
         id: local_node.id().to_string(),
@@ -210,7 +219,7 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         connected: local_node.connected().count() + 1,
         leader: local_node.leader().map(|node| cluster.node_name(node)),
         awaits_migration: cluster.awaits_new_log(),
-        voters_to_spare: links.voters_to_spare(now, &voter_nodes),
+        voters_to_spare,
         missing_links,
         voters,
         founder: cluster.founder().map(|node| cluster.node_name(node)),
@@ -237,10 +246,7 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         level: Some(level(local_node, now)),
         maintenance: maintenance(local_node, now),
         followers: Vec::new(),
-        silent: local_node.coordinator().map(|leader| {
-            let outages = leader.reports().unreachable_members(now, cluster).into_iter();
-            outages.map(|it| cluster.node_name(it.node)).collect_set().into_iter().collect()
-        }),
+        silent,
         spreading: active_distributions(local_node, now),
         undelivered: Vec::new(),
         full_disk: (local_node.write_fault() == Some(&WriteFault::Full))

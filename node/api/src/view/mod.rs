@@ -10,6 +10,7 @@ mod balancer_types;
 mod blocker;
 mod credential;
 mod deployers;
+mod directory;
 mod distribution;
 mod format;
 mod frontend;
@@ -35,7 +36,7 @@ mod traffic;
 
 pub use {
     action::*, audit::*, balancer::*, balancer_types::*, blocker::*, credential::*, deployers::*,
-    distribution::*, format::*, frontend::*, group::*, history::*, job::*, join_token::*, level::*,
-    maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*, release::*, roles::*,
-    rollout::*, server_data::*, site::*, suspension::*, traffic::*,
+    directory::*, distribution::*, format::*, frontend::*, group::*, history::*, job::*,
+    join_token::*, level::*, maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*,
+    release::*, roles::*, rollout::*, server_data::*, site::*, suspension::*, traffic::*,
 };

@@ -143,10 +143,20 @@ impl MeshStatus {
         pairs.flatten().map(String::as_str).filter(|it| *it != server).collect()
     }
 
-    /// Says how many voters may fail. If none may, as with two servers and no witness, explains the
+    /// Returns the voters that do not answer the leader.
+    pub fn silent_voters(&self) -> Vec<&str> {
+        let silent = self.silent.iter().flatten().filter(|name| self.voters.contains(name));
+        silent.map(String::as_str).collect()
+    }
+
+    /// Says how many voters may still fail. If none may, as with two servers and no witness, explains the
     /// consequence.
     pub fn describe_fault_tolerance(&self) -> String {
+        let silent = self.silent_voters().join(", ");
         match self.voters_to_spare {
+            _ if self.leader.is_none() || self.silent.is_none() => "no leader answers".to_owned(),
+            0 if !silent.is_empty() => format!("{silent} silent, so no other may fail"),
+            count if !silent.is_empty() => format!("{silent} silent, and {count} more may fail"),
             0 if self.voters.len() > 2 && !self.missing_links.is_empty() => {
                 let is_between_voters =
                     |pair: &&[String; 2]| pair.iter().all(|it| self.voters.contains(it));

@@ -59,6 +59,8 @@ pub struct ServiceView {
     pub detail: Option<String>,
     /// Share of a release that the server has fetched so far, in percent.
     pub fetched_percent: Option<u8>,
+    /// Releases on the server, if the group has plain files.
+    pub directory: Option<super::DirectoryView>,
 }
 
 /// State of a service.
@@ -82,13 +84,17 @@ pub enum ServiceState {
     Quarantined,
     /// No release is installed yet.
     Empty,
-    /// No leader has told the state.
+    /// No leader has told the state, or the service is ready and its balancers cannot be read.
     Unknown,
 }
 
 baton_base::display_as_serialized!(ServiceState);
 
 impl GroupView {
+    /// Returns `serving`, unless baton cannot tell whether some server gets users.
+    pub fn known_serving(&self) -> Option<usize> {
+        self.serving.filter(|_| !self.states.values().any(|it| *it == ServiceState::Unknown))
+    }
     /// Returns whether a rollout that changed only settings was aborted, and the change has been
     /// neither completed nor undone.
     pub fn has_aborted_change(&self) -> bool {
@@ -194,6 +200,7 @@ fn service_view(
         state,
         detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
         fetched_percent: status.and_then(|it| it.report(node)).and_then(fetched_percent),
+        directory: None,
     })
 }
 
@@ -230,6 +237,7 @@ pub(super) fn service_state(
             ServiceCondition::Settling | ServiceCondition::Unseen | ServiceCondition::Moving { .. },
         ) => ServiceState::Starting,
         None | Some(ServiceCondition::Absent) if !group.counts(node) => ServiceState::Empty,
+        _ if status.is_ready(node) && status.traffic().is_unknown(node) => ServiceState::Unknown,
         _ => ServiceState::Down,
     }
 }

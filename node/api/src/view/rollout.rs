@@ -5,9 +5,10 @@
 //! the one that is not in service.
 
 use super::missing_leader::MissingLeader;
+use crate::wall_clock::unix_time;
 use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_base::slot::Slot;
-use baton_base::time::Instant;
+use baton_base::time::{Instant, UnixTime};
 use baton_guard::gates::GateResult;
 use baton_protocol::node::Node;
 use baton_rollout::gate::state::GateReading;
@@ -131,6 +132,10 @@ pub struct RolloutView {
     pub ended_at: Option<u64>,
     /// Version to which a rollback would go now.
     pub returns_to: Option<String>,
+    /// Version to which a person can go back by naming it, after a rollout that a rollback cannot undo.
+    pub earlier_version: Option<String>,
+    /// Version that the rollout was ordered to take away, if it is a rollback.
+    pub rolls_back_from: Option<String>,
     /// Orders that a person can give now.
     pub actions: Vec<RolloutAction>,
     /// Front page through each balancer. Only a command that has waited for the end fills this in.
@@ -624,6 +629,11 @@ pub fn rollout_summary(
             .rollback_target()
             .filter(|_| is_last && !group.is_requested_rollback())
             .map(|release| cluster.version_of(release)),
+        earlier_version: group
+            .release_before_stable()
+            .filter(|_| is_last && is_over && group.rollback_target().is_none())
+            .map(|release| cluster.version_of(release)),
+        rolls_back_from: group.rolls_back_from(rollout).map(|left| cluster.version_of(left)),
         actions: Vec::new(),
         sites: Vec::new(),
         nodes: Vec::new(),
@@ -633,6 +643,7 @@ pub fn rollout_summary(
         is_last
             && !rollout.promoted
             && (cluster.is_stage_complete(group) || cluster.is_in_watch_period(group)),
+        group.freeze_for(rollout.release, UnixTime(unix_time().as_secs())),
     );
     Some(view)
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
 use baton_base::text;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -60,11 +60,6 @@ struct ReportSender {
     console: Arc<dyn Console>,
 }
 
-#[derive(Deserialize)]
-struct CreatedDeployment {
-    id: u64,
-}
-
 impl GithubReporter {
     pub fn new(github: GithubClient, group: &GroupName, console: Arc<dyn Console>) -> Self {
         let (queue, reports) = mpsc::channel(QUEUE_CAPACITY);
@@ -87,30 +82,31 @@ impl GithubReporter {
 
 impl ReportSender {
     async fn run(self, mut reports: mpsc::Receiver<CommitReport>) {
-        // Commit of the deployment under way, and the id that GitHub has given to it.
-        let mut open_deployment = None;
         while let Some(CommitReport { commit, state, description }) = reports.recv().await {
             self.set_status(&commit, state, &description).await;
-            if state == GithubStatus::Pending {
-                open_deployment = self.create_deployment(&commit).await.map(|id| (commit, id));
-            } else if let Some((_, id)) =
-                open_deployment.take_if(|(deployed_commit, _)| *deployed_commit == commit)
-            {
-                let body = json!({ "state": state, "description": shortened(&description) });
-                self.send(&format!("deployments/{id}/statuses"), body).await;
+            // GitHub is asked, because the follower may have been restarted during the rollout.
+            let (sha, group) = (commit.clone(), self.group.clone());
+            let open =
+                self.retry("deployments", move |github| github.open_deployment(&sha, &group));
+            match (state, open.await.flatten()) {
+                (GithubStatus::Pending, None) => self.create_deployment(&commit).await,
+                (GithubStatus::Pending, Some(_)) | (_, None) => {}
+                (_, Some(id)) => {
+                    let body = json!({ "state": state, "description": shortened(&description) });
+                    self.send(&format!("deployments/{id}/statuses"), body).await;
+                }
             }
         }
     }
 
-    async fn create_deployment(&self, commit: &str) -> Option<u64> {
+    async fn create_deployment(&self, commit: &str) {
         let body = json!({
             "ref": commit,
             "environment": self.group,
             "auto_merge": false,
             "required_contexts": [],
         });
-        let response = self.send("deployments", body).await?;
-        serde_json::from_str::<CreatedDeployment>(&response).ok().map(|created| created.id)
+        self.send("deployments", body).await;
     }
 
     async fn set_status(&self, commit: &str, state: GithubStatus, description: &str) {
@@ -120,14 +116,22 @@ impl ReportSender {
         self.send(&format!("statuses/{commit}"), body).await;
     }
 
+    async fn send(&self, path: &str, body: Value) {
+        let request_path = path.to_owned();
+        self.retry(path, move |github| github.post(&request_path, &body)).await;
+    }
+
     /// Sends a request, with retries, and returns the response. A failure is printed, and does not
     /// stop the deployment.
-    async fn send(&self, path: &str, body: Value) -> Option<String> {
+    async fn retry<T: Send + 'static>(
+        &self,
+        path: &str,
+        request: impl FnOnce(GithubClient) -> Result<T, GithubError> + Clone + Send + 'static,
+    ) -> Option<T> {
         let started_at = Instant::now();
         loop {
-            let (github, request_path, body) = (self.github.clone(), path.to_owned(), body.clone());
-            let send_result =
-                tokio::task::spawn_blocking(move || github.post(&request_path, &body)).await;
+            let (github, request) = (self.github.clone(), request.clone());
+            let send_result = tokio::task::spawn_blocking(move || request(github)).await;
             let error = match send_result
                 .unwrap_or_else(|error| Err(GithubError::Failed(error.to_string())))
             {

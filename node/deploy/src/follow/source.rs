@@ -76,12 +76,7 @@ impl FollowedSource {
     pub fn is_published(&self, version: &str) -> Result<bool, CommandError> {
         let Self::Releases { github, .. } = self else { return Ok(false) };
         Ok(github.published_tags()?.into_iter().any(|tag| {
-            let origin = Origin {
-                repository: None,
-                commit: String::new(),
-                author: String::new(),
-                is_modified: false,
-            };
+            let origin = Origin::default();
             version_of(Some(&tag), &origin).is_ok_and(|tag_version| {
                 FollowTarget::Release { tag, version: tag_version, commit: origin.commit }
                     .matches(version, None)

@@ -24,7 +24,7 @@ use baton_base::id::{ChunkHash, Version};
 use baton_host::build_job::{self, BuildJob, BuildJobSpec, BuildTask, POLL_INTERVAL};
 use baton_mesh::trust::credential::Signer;
 use baton_release::origin::Origin;
-use baton_source::{ReleaseSource, ci};
+use baton_source::ReleaseSource;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -104,11 +104,10 @@ pub(crate) async fn deploy_from_outside(
     context: &ClientContext,
     signer: &Signer,
     deploy_options: &DeployOptions,
-    mut source: ReleaseSource,
+    source: ReleaseSource,
 ) -> Result<Accepted, CommandError> {
     let builder = context.client.builder(&deploy_options.group).await?;
-    source.origin =
-        source.origin.take().or_else(|| deploy_options.version.as_ref().and_then(|_| ci::origin()));
+
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::error)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::error)?;
     let stop = async {

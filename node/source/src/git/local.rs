@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use baton_release::origin::Origin;
+use baton_release::origin::{Origin, subject_of};
 
 use super::command::git;
 use super::without_credentials;
@@ -17,11 +17,14 @@ const POINTER_QUERIES_MAX: usize = 100;
 
 /// Returns the commit that is checked out where `directory` is; `None` if it is in no repository.
 pub fn origin_of(directory: &Path) -> Option<Origin> {
-    let log_output =
-        git(directory).args(["log", "-1", "--format=%H%n%an"]).stderr(Stdio::null()).output();
-    let log_text =
-        String::from_utf8(log_output.ok().filter(|it| it.status.success())?.stdout).ok()?;
-    let (commit, author) = log_text.trim_end().split_once('\n')?;
+    let log_output = git(directory)
+        .args(["log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H%n%an%n%s"])
+        .stderr(Stdio::null())
+        .output();
+    let log_output = log_output.ok().filter(|it| it.status.success())?.stdout;
+    let log_text = String::from_utf8_lossy(&log_output);
+    let (commit, rest) = log_text.split_once('\n')?;
+    let (author, subject) = rest.split_once('\n')?;
     let address =
         git(directory).args(["remote", "get-url", "origin"]).stderr(Stdio::null()).output();
     let address = address.ok().filter(|it| it.status.success());
@@ -32,7 +35,30 @@ pub fn origin_of(directory: &Path) -> Option<Origin> {
         .stderr(Stdio::null())
         .output();
     let is_modified = status_output.is_ok_and(|it| !it.stdout.is_empty());
-    Some(Origin { repository, commit: commit.to_owned(), author: author.to_owned(), is_modified })
+    let (commit, author, subject) = (commit.to_owned(), author.to_owned(), subject_of(subject));
+    Some(Origin { repository, commit, author, is_modified, subject })
+}
+
+/// Returns the id of the commit that is checked out where `directory` is.
+pub fn head(directory: &Path) -> Option<String> {
+    Some(query(directory, &["rev-parse", "--verify", "HEAD"], None)?.trim().to_owned())
+}
+
+/// Returns the commits that `to` has and `from` lacks, the latest first, without merges. `None` if
+/// the repository of `directory` does not have both, or lacks a part of their history.
+pub fn commits_between(directory: &Path, from: &str, to: &str) -> Option<Vec<Origin>> {
+    // The ids come from the mesh, and must not be taken for options.
+    [from, to].concat().chars().all(|it| it.is_ascii_hexdigit()).then_some(())?;
+    query(directory, &["merge-base", from, to], None)?;
+    let options = ["log", "--no-merges", "--no-show-signature", "--encoding=UTF-8"];
+    let range = ["--format=%H%x00%an%x00%s", &format!("{from}..{to}"), "--"];
+    let log = query(directory, &[options.as_slice(), &range].concat(), None)?;
+    let parse = |line: &str| {
+        let mut fields = line.split('\0');
+        let (commit, author) = (fields.next()?.to_owned(), fields.next()?.to_owned());
+        Some(Origin { commit, author, subject: subject_of(fields.next()?), ..Origin::default() })
+    };
+    log.lines().map(parse).collect()
 }
 
 pub(super) fn has_lfs() -> bool {

@@ -20,6 +20,7 @@ use command::{git, query_remote, run, set_secret_config, try_run};
 use local::has_lfs;
 
 pub use local::{commit_with_prefix, is_outside_history, is_tracked, origin_of, split_by_lfs};
+pub use local::{commits_between, head};
 pub use local::{files, has_untracked, is_ignored, is_unreadable_repository, missing_paths};
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.
@@ -332,7 +333,7 @@ mod tests {
     #[test]
     fn version_is_the_sanitized_tag_or_the_short_commit() {
         let (repository, commit, author) = (None, "0123456789abcdef".to_owned(), String::new());
-        let origin = Origin { repository, commit, author, is_modified: false };
+        let origin = Origin { repository, commit, author, ..Origin::default() };
         let version = |tag| version_of(tag, &origin).unwrap().to_string();
         assert_eq!(version(Some("v1.0")), "v1.0");
         assert_eq!(version(Some("shop/v1.0+5")), "shop-v1.0-5");

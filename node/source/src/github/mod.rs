@@ -9,7 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use serde::de::DeserializeOwned;
+use baton_base::id::GroupName;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use super::git::Repository;
@@ -67,6 +68,19 @@ impl GithubClient {
         })
     }
 
+    /// Returns the id of the last deployment of a commit, unless it has a status already.
+    pub fn open_deployment(
+        &self,
+        commit: &str,
+        group: &GroupName,
+    ) -> Result<Option<u64>, GithubError> {
+        let path = format!("deployments?sha={commit}&environment={group}&per_page=1");
+        let Some(&Deployment { id }) = self.get::<Vec<_>>(&path)?.first() else { return Ok(None) };
+        let statuses: Vec<IgnoredAny> =
+            self.get(&format!("deployments/{id}/statuses?per_page=1"))?;
+        Ok(statuses.is_empty().then_some(id))
+    }
+
     /// Posts JSON, and returns the response body.
     pub fn post(&self, path: &str, body: &Value) -> Result<String, GithubError> {
         self.request(path, JSON_MEDIA_TYPE).post(body)
@@ -94,6 +108,11 @@ impl GithubClient {
     fn url(&self, path: &str) -> String {
         format!("{}/repos/{}/{path}", self.api_url, self.repository_name)
     }
+}
+
+#[derive(serde::Deserialize)]
+struct Deployment {
+    id: u64,
 }
 
 /// Returns the git host that belongs to an API URL.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_release::origin::Origin;
+use baton_release::origin::{Origin, subject_of};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -48,6 +48,8 @@ struct Commit {
 #[derive(Deserialize)]
 struct CommitDetails {
     author: Author,
+    #[serde(default)]
+    message: String,
 }
 
 #[derive(Deserialize)]
@@ -106,7 +108,8 @@ impl GithubClient {
         let path = format!("commits/{}?per_page=1", escaped(&format!("tags/{tag}")));
         let Commit { sha, commit } = self.get(&path)?;
         let (repository, author) = (Some(repository), commit.author.name);
-        Ok(Origin { repository, commit: sha, author, is_modified: false })
+        let subject = subject_of(&commit.message);
+        Ok(Origin { repository, commit: sha, author, is_modified: false, subject })
     }
 
     /// Downloads an asset, and calls `progress` with the number of bytes written so far.

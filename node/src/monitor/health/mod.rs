@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::MonitorState;
 use crate::driver::ScrubHandle;
 use baton_api::health::{DifferingFile, NodeHealth, ServiceProblem, follower_unit};
+use baton_api::view::local_directory;
 use baton_balancer::HaProxyClient;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
@@ -160,6 +161,9 @@ impl SelfCheck {
                 notification_errors: state.notifier.errors(),
                 nginx_faults: state.nginx_errors.borrow().clone(),
                 damaged_releases: damaged_releases(node),
+                directories: (cluster.groups().iter())
+                    .filter_map(|(name, group)| Some((name.clone(), local_directory(node, group)?)))
+                    .collect_map(),
                 lacks_room: node.write_fault() == Some(&WriteFault::Full),
                 ..NodeHealth::default()
             },
@@ -222,9 +226,14 @@ impl SelfCheck {
         });
         let (config, groups, setup, scrub) =
             (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrub);
-        let (partial_health, (alarmed_groups, services)) =
+        let disk_free_bytes = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let (mut partial_health, (alarmed_groups, services)) =
             (self.partial_health, self.alarmed_groups);
         let disk_results = tokio::task::spawn_blocking(move || {
+            for (group, directory) in &mut partial_health.directories {
+                directory.free_bytes = disk_free_bytes;
+                directory.activation_output = baton_service::activation_output(&config, group);
+            }
             let services = services.and_then(|it| it.upgrade());
             let errors = alarmed_groups.into_iter().filter_map(|group| {
                 services.as_ref()?.frequent_error(&group).map(|error| (group, error))
@@ -244,7 +253,7 @@ impl SelfCheck {
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && !self.config.monitoring.web_sign_in,
-            disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+            disk_free_bytes,
             disk_free_inodes: disks::free_inodes(&self.config.data_dir),
             addresses: if_addrs::get_if_addrs()
                 .unwrap_or_default()

@@ -58,7 +58,9 @@ fn quorum_problem(observations: &Observations) -> Option<Problem> {
         }));
     // The status still names a lost leader for a few seconds. A self-check may predate the return
     // of a server.
-    if silent_voters.len() <= status.voters_to_spare || status.connected >= status.members {
+    if silent_voters.len() <= status.voters.len().saturating_sub(1) / 2
+        || status.connected >= status.members
+    {
         let problem = match (&status.leader, &status.silent) {
             (None, _) => "there is no leader, so no permit can be granted",
             (_, None) => "the leader does not answer, so this state may be old",
@@ -101,7 +103,9 @@ fn voters_problem(status: &MeshStatus) -> Option<Problem> {
         _ => Fix::manual("further servers are about to vote"),
     };
     let problem = format!("of the voters, {}", status.describe_fault_tolerance());
-    (status.members > 1 && status.voters_to_spare == 0)
+    // A silent voter and a missing leader are problems of their own.
+    let is_whole = status.leader.is_some() && status.silent_voters().is_empty();
+    (status.members > 1 && status.voters_to_spare == 0 && is_whole)
         .then(|| ProblemKind::Voters.with_message(problem).with_fix(fix))
 }
 

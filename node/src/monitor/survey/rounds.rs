@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::LogIndex;
+use baton_base::time::UnixTime;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
 
@@ -36,8 +37,8 @@ struct SurveySchedule {
     started_at: Option<Instant>,
     checked_at: Option<Instant>,
     dialed_at: Option<Instant>,
-    /// Log index and number of connections at the last round.
-    mesh_state: (LogIndex, usize),
+    /// Log index, number of connections and end of the last rollout of plain files, at the last round.
+    mesh_state: (LogIndex, (usize, Option<UnixTime>)),
     has_problems: bool,
     visits: SiteVisitScheduler,
 }
@@ -54,7 +55,14 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
         let role = monitor.node.inspect(|node, _| {
             let (cluster, local_id) = (node.cluster(), node.id());
             let takes_part = cluster.is_voter(local_id) || cluster.members().len() <= FULL_MESH_MAX;
-            (node.is_leader(), takes_part, (cluster.applied(), node.connected().count()))
+            let rollouts = cluster.groups().values().filter_map(|group| group.rollouts.last());
+            let plain_rollouts = rollouts.filter(|rollout| cluster.is_plain(rollout.release));
+            let ended_at = plain_rollouts.filter_map(|rollout| rollout.ended_at).max();
+            (
+                node.is_leader(),
+                takes_part,
+                (cluster.applied(), (node.connected().count(), ended_at)),
+            )
         });
         let Some((is_leader, takes_part, mesh_state)) = role.await else { return };
         let is_requested =
@@ -72,7 +80,7 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
             schedule.visits.expedite();
             schedule.dialed_at.take_if(|at| at.elapsed() >= ROUND_INTERVAL);
         }
-        // A change in the number of connections makes the self-checks due.
+        // Other connections or other files make the self-checks due.
         if is_requested || mesh_state.1 != schedule.mesh_state.1 {
             schedule.checked_at = None;
         }

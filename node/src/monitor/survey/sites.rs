@@ -51,7 +51,7 @@ impl SiteVisitScheduler {
                     .and_then(|rollout| rollout.ended_at),
                 balancers: group.watchers.clone(),
                 domains: group.settings.domains.names.iter().map(ToString::to_string).collect(),
-                is_served: group.serving != Some(0),
+                is_served: group.known_serving() != Some(0),
             };
             let mut schedule = old_schedules.remove(&group.name).unwrap_or_default();
             if schedule.inputs != inputs {

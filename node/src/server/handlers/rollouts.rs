@@ -223,7 +223,8 @@ pub(crate) async fn submit_confirmed_action(
         if !view.over {
             return Some(Operation::Steer { group, operation: order, person });
         }
-        let release = groups.get(&group)?.rollback_target()?;
+        let state = groups.get(&group)?;
+        let release = state.rollback_target().or_else(|| state.release_before_stable())?;
         Some(Operation::Deploy {
             group,
             release,

@@ -1,8 +1,9 @@
 //! Small HTML components that several pages use.
 
+use baton_api::fix::prose::is_command_name;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
-use baton_release::origin::short_commit;
+use baton_release::origin::Origin;
 use jiff::Timestamp;
 use maud::{Markup, html};
 
@@ -15,8 +16,8 @@ pub(super) fn time(unix: u64) -> Markup {
     html! { time datetime=(moment) { (moment.strftime("%F %T UTC")) } }
 }
 
-/// Renders the commands in a message as code. A command starts with `baton` after a colon or an
-/// opening parenthesis, and ends with its clause.
+/// Renders the commands in a message as code. A command starts after a colon or an opening
+/// parenthesis, and ends with its clause.
 pub(super) fn highlight_commands(text: &str) -> Markup {
     // Another server chooses the text, so limit its length and avoid recursion.
     let text = shorten(text, REASON_BYTES_MAX);
@@ -30,9 +31,16 @@ pub(super) fn highlight_commands(text: &str) -> Markup {
 
 /// Returns the text before the first command, the command, and the text after it.
 fn first_command(text: &str) -> Option<(&str, &str, &str)> {
-    let start = |mark: &str| Some(text.find(mark)? + mark.len() - "baton ".len());
-    let (before, rest) =
-        text.split_at_checked([": baton ", "(baton "].into_iter().filter_map(start).min()?)?;
+    let is_command = |rest: &str| match rest.split_once(' ') {
+        Some(("baton", args)) => {
+            args.split([' ', '.', ',', ';', ')', '\n']).next().is_some_and(is_command_name)
+        }
+        Some((program, _)) => ["journalctl", "systemctl"].contains(&program),
+        None => false,
+    };
+    let marks = text.match_indices(": ").chain(text.match_indices('('));
+    let parts = marks.map(|(at, mark)| text.split_at(at + mark.len()));
+    let (before, rest) = parts.filter(|(_, rest)| is_command(rest)).min_by_key(|it| it.0.len())?;
     let end = [". ", "; ", ", ", ")", "\n"].iter().filter_map(|it| rest.find(it)).min();
     let (command, after) = rest.split_at_checked(end.unwrap_or(rest.len()))?;
     Some((before, command, after))
@@ -56,13 +64,16 @@ pub(super) fn badge(state: RolloutState) -> Markup {
     html! { span.badge.(class) { (label) } }
 }
 
-/// Renders a short commit id, as a link if the repository has an HTTPS address.
-pub(super) fn commit(id: &str, repository: Option<&str>) -> Markup {
-    let short_id = html! { code { (short_commit(id)) } };
-    let https_url = repository.filter(|it| it.starts_with("https://"));
-    match https_url.map(|it| it.trim_end_matches(".git")) {
-        Some(repository) => html! { a href={ (repository) "/commit/" (id) } { (short_id) } },
-        None => short_id,
+/// Renders a commit with its subject and author. The id is a link if the repository has an HTTPS
+/// address.
+pub(super) fn commit(origin: &Origin) -> Markup {
+    let short_id = html! { code { (origin.marked_commit()) } };
+    let https_url = origin.repository.as_ref().filter(|it| it.starts_with("https://"));
+    html! {
+        @if let Some(repository) = https_url.map(|it| it.trim_end_matches(".git")) {
+            a href={ (repository) "/commit/" (origin.commit) } { (short_id) }
+        } @else { (short_id) }
+        " " bdi { (origin.describe_change()) }
     }
 }
 
@@ -94,7 +105,14 @@ mod tests {
             html,
             "&lt;b&gt; failed: <code>baton doctor</code>. Or (<code>baton status</code>) ü"
         );
-        assert!(highlight_commands(&"(baton )".repeat(100_000)).into_string().len() < 10_000);
-        assert!(!commit("1", Some("javascript:alert(1)")).into_string().contains("href"));
+        assert!(highlight_commands(&"(baton logs)".repeat(100_000)).into_string().len() < 10_000);
+        assert_eq!(
+            highlight_commands("web: baton is not connected (see: journalctl -u baton)")
+                .into_string(),
+            "web: baton is not connected (see: <code>journalctl -u baton</code>)"
+        );
+        let (repository, subject) = (Some("javascript:alert(1)".to_owned()), "<a href>".to_owned());
+        let html = commit(&Origin { repository, subject, ..Origin::default() }).into_string();
+        assert!(!html.contains("<a"), "{html}");
     }
 }

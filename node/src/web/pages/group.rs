@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::components::{commit, group_link};
 use super::rollout::rollout;
-use super::{Section, tables, traffic};
+use super::{Section, directory, tables, traffic};
 use baton_api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
 
 /// Up to this many servers, each gets a tile with its name. In a larger group, each is a small
@@ -35,6 +35,7 @@ pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) ->
             html! { section.card { h2.unseen { "Now" } (body(overview, group)) } },
         ),
         Section::new("traffic", traffic::past(group)),
+        Section::new("files", directory::facts(overview, group)),
         Section::new("history", html! { h2 { "History" } (tables::history(overview, only_group)) }),
         Section::new("servers", html! { h2 { "Servers" } (tables::servers(overview, only_group)) }),
     ]
@@ -70,9 +71,9 @@ fn summary(group: &GroupView) -> Markup {
         p.quiet {
             @if let Some(version) = &group.version {
                 (group.service.as_deref().unwrap_or_default()) " " (version)
-                @if let Some(origin) = &group.origin { " " (commit(&origin.commit, origin.repository.as_deref())) }
+                @if let Some(origin) = &group.origin { " " (commit(origin)) }
             } @else { "no complete rollout yet" }
-            @if let Some(serving) = group.serving { " · " (serving) " of " (group.members) " in service" }
+            @if let Some(serving) = group.known_serving() { " · " (serving) " of " (group.members) " in service" }
             @if let Some(limit) = group.limit { " · at most " (limit) " down at once" }
         }
     }
@@ -85,7 +86,11 @@ fn body(overview: &Overview, group: &GroupView) -> Markup {
     }
     let is_large = group.members > TILES_MAX;
     html! {
-        @if let Some(view) = &group.last_rollout { (rollout(view)) }
+        @if let Some(window) = &group.frozen { p { span.badge.work { "frozen" } " No new release " (window) } }
+        @if let Some(view) = &group.last_rollout {
+            @let past = overview.history.iter().find(|past| past.id == view.id);
+            (rollout(view, past.and_then(|past| past.origin.as_ref())))
+        }
         (traffic::current(group))
         .zones {
             @for (zone, members) in &zones {

@@ -2,6 +2,7 @@
 
 mod chart;
 mod components;
+mod directory;
 mod group;
 mod notices;
 mod rollout;
@@ -128,6 +129,7 @@ impl Page {
                         } @else {
                             div #sign-in {
                                 h1 { "Sign in" }
+                                p #sign-in-reason {}
                                 p { "For a link that signs you in, run on this server: " code { "sudo baton web" } }
                             }
                         }
@@ -143,8 +145,8 @@ impl Page {
         html! {
             header {
                 p.brand {
-                    strong { "baton" } " " (status.and_then(|it| it.mesh.as_deref()).unwrap_or_default())
-                    @if let Some(node) = status.and_then(|it| it.node.as_ref()) { span.quiet { " on " (node) } }
+                    strong { "baton" } " " span #mesh { (status.and_then(|it| it.mesh.as_deref()).unwrap_or_default()) }
+                    span.quiet.node { " on " span #node { (status.and_then(|it| it.node.as_deref()).unwrap_or_default()) } }
                 }
                 nav aria-label="Views" {
                     @for (page, path, name) in &MENU {
@@ -182,6 +184,7 @@ fn confirmation_dialog() -> Markup {
         dialog #confirmation aria-labelledby="question" aria-describedby="effect" {
             h2 #question { "Confirm" }
             p #effect {}
+            p #pending role="status" {}
             p #refusal role="alert" {}
             p.buttons {
                 button #cancel type="button" autofocus { "Cancel" }

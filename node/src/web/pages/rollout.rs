@@ -4,11 +4,12 @@ use baton_guard::record::GuardResult;
 use baton_rollout::log::command::RolloutOperation;
 use maud::{Markup, html};
 
-use super::components::{approval_badge, badge, highlight_commands, time};
+use super::components::{approval_badge, badge, commit, highlight_commands, time};
 use baton_api::view::{
     DistributionProgress, GateState, MeshStatus, RolloutAction, RolloutState, RolloutView,
     format_duration, list_names,
 };
+use baton_release::origin::Origin;
 
 pub(super) fn spreading(status: &MeshStatus) -> Markup {
     html! {
@@ -26,7 +27,7 @@ fn spread_bar(spread: DistributionProgress) -> Markup {
 }
 
 /// Renders a group's last rollout: in full while it is in progress, and as one line afterwards.
-pub(super) fn rollout(view: &RolloutView) -> Markup {
+pub(super) fn rollout(view: &RolloutView, origin: Option<&Origin>) -> Markup {
     html! {
         .rollout.back[view.goes_back].due[view.awaits_approval] {
             .line {
@@ -37,6 +38,7 @@ pub(super) fn rollout(view: &RolloutView) -> Markup {
                 }
                 (buttons(view))
             }
+            @if let Some(origin) = origin.filter(|_| view.phase != RolloutState::Done) { p { (commit(origin)) } }
             @if let Some(reason) = &view.reason { p.reason { (highlight_commands(reason)) } }
             @if !view.over {
                 label.bar { (view.describe_arrivals()) progress max=(view.total.max(1)) value=(view.arrived) {} }
@@ -86,7 +88,11 @@ fn buttons(view: &RolloutView) -> Markup {
 /// Returns a button's label and its confirmation question. A promotion is labeled by what it does
 /// at this moment.
 fn button_text(view: &RolloutView, action: &RolloutAction) -> (&'static str, String) {
+    let target = view.returns_to.as_ref().or(view.earlier_version.as_ref());
     let (label, connecting_words) = match action.order {
+        RolloutOperation::Rollback if let Some(target) = target => {
+            return (action.label(), format!("Roll {} back to {target}?", view.group));
+        }
         RolloutOperation::Promote if view.awaits_approval => ("Approve", "the"),
         RolloutOperation::Promote if view.arrived == view.total => ("End the watch", "of the"),
         _ => (action.label(), "the"),

@@ -54,10 +54,7 @@ pub(super) fn history(overview: &Overview, only_group: Option<&str>) -> Markup {
                 td { (time(rollout.created_at)) }
                 td { (group_link(&rollout.group)) }
                 th scope="row" { (rollout.version) }
-                td {
-                    @if let Some(id) = &rollout.commit { (commit(id, rollout.repository.as_deref())) " " }
-                    (rollout.author.as_deref().unwrap_or("–"))
-                }
+                td.change { @if let Some(origin) = &rollout.origin { (commit(origin)) } @else { "–" } }
                 td { (rollout.requested_by()) }
                 td { @if let Some(end) = rollout.ended_at { (format_duration(end.saturating_sub(rollout.created_at))) } }
                 td.wide { (result_cell(rollout)) }
@@ -83,7 +80,7 @@ fn result_cell(rollout: &PastRolloutView) -> Markup {
     }
     html! {
         @if let Some(phase) = rollout.phase { (badge(phase)) " " }
-        (highlight_commands(reason.lines().next().unwrap_or_default()))
+        span.lines { (highlight_commands(reason)) }
     }
 }
 

@@ -8,6 +8,9 @@ use baton_api::view::{GroupView, VersionTraffic};
 
 /// Renders the traffic of the rollout in progress, or else the traffic of the last minute.
 pub(super) fn current(group: &GroupView) -> Markup {
+    if group.is_plain {
+        return Markup::default();
+    }
     let active_rollout = group.last_rollout.as_ref().filter(|it| !it.over);
     match active_rollout.and_then(|it| it.traffic.as_ref()) {
         Some(it) => versions(

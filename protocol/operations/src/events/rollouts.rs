@@ -106,7 +106,8 @@ impl ObservedRollout {
         if starts_rollback {
             let message = format!("turns back to {}", context.previous_version());
             let event = context.event(EventKind::RollingBack, "", &message);
-            events.push(MonitorEvent { detail: rollout.describe_rollback(), ..event });
+            let detail = join([rollout.describe_rollback(), context.commit()], "\n");
+            events.push(MonitorEvent { detail, ..event });
         }
         (self.stage, self.is_rolling_back) = (rollout.stage, rollout.is_rolling_back());
         let is_new =
@@ -127,6 +128,10 @@ impl ObservedRollout {
     }
 }
 
+fn join<const N: usize>(parts: [Option<String>; N], separator: &str) -> Option<String> {
+    parts.into_iter().flatten().reduce(|all, part| all + separator + &part)
+}
+
 /// Rollout that events are about.
 #[derive(Clone, Copy)]
 struct RolloutContext<'a> {
@@ -138,29 +143,24 @@ struct RolloutContext<'a> {
 
 impl RolloutContext<'_> {
     fn start_event(self) -> MonitorEvent {
-        let Rollout { release, previous, person, is_restart: restart, created_at, .. } =
-            self.rollout;
-        let header = |release| self.cluster.releases().get(release).map(|it| &it.header);
-        let sequence = |release| header(release).map(|it| it.sequence);
-        let message = match previous.as_ref().and_then(sequence) > sequence(release) && !restart {
-            true => format!("has started, to go back from {}", self.previous_version()),
-            false => "has started".to_owned(),
+        let Rollout { person, created_at, .. } = self.rollout;
+        let message = match self.group.rolls_back_from(self.rollout) {
+            Some(left) => format!("has started, to go back from {}", self.version(left)),
+            None => "has started".to_owned(),
         };
-        let origin = header(release).and_then(|it| it.origin.as_ref());
-        let commit = origin.map(|origin_of_release| {
-            format!("commit {} by {}", origin_of_release.short_commit(), origin_of_release.author)
-        });
         let person = (!person.is_empty()).then(|| format!("ordered by {person}"));
-        let detail = person
-            .into_iter()
-            .chain(commit)
-            .chain(self.tasks_left_behind())
-            .reduce(|a, b| format!("{a}; {b}"));
         MonitorEvent {
             at: *created_at,
-            detail,
+            detail: join([person, self.commit(), self.tasks_left_behind()], "; "),
             ..self.event(EventKind::RolloutStarted, "", &message)
         }
+    }
+
+    /// Says what the release contains. A restart brings nothing new.
+    fn commit(self) -> Option<String> {
+        let origin = self.cluster.releases().get(&self.rollout.release)?.header.origin.as_ref()?;
+        let (commit, change) = (origin.marked_commit(), origin.describe_change());
+        (!self.rollout.is_restart).then(|| format!("commit {commit}, {change}"))
     }
 
     /// Names the tasks of later releases, if the rollout goes back to an earlier one.
@@ -184,10 +184,9 @@ impl RolloutContext<'_> {
             }
             _ => return None,
         };
-        let (at, detail) = (
-            self.rollout.ended_at.unwrap_or(self.now),
-            self.rollout.describe_rollback().or_else(|| self.tasks_left_behind()),
-        );
+        let reason = self.rollout.describe_rollback().or_else(|| self.tasks_left_behind());
+        let (at, detail) =
+            (self.rollout.ended_at.unwrap_or(self.now), join([reason, self.commit()], "\n"));
         Some(MonitorEvent { at, detail, ..self.event(kind, "", &message) })
     }
 
@@ -216,14 +215,18 @@ impl RolloutContext<'_> {
     fn event(self, kind: EventKind, occasion: &str, message: &str) -> MonitorEvent {
         let Rollout { id, group, release, is_restart: restart, .. } = self.rollout;
         let version = self.version(*release);
-        let noun = if *restart { "restart" } else { "rollout" };
+        let noun = match self.group.rolls_back_from(self.rollout) {
+            Some(_) => "rollback to",
+            None if *restart => "restart of",
+            None => "rollout of",
+        };
         let settings = self
             .rollout
             .settings
             .as_ref()
             .map(|change| format!(" with a change of {}", change.names));
         let summary =
-            format!("{group}: the {noun} of {version}{} {message}", settings.unwrap_or_default());
+            format!("{group}: the {noun} {version}{} {message}", settings.unwrap_or_default());
         MonitorEvent {
             group: Some(group.to_string()),
             rollout: Some(id.to_string()),

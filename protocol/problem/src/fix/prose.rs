@@ -8,6 +8,12 @@ const LEAD_INS: [&str; 6] = [": ", "(", "`", "run ", "see ", "or "];
 
 const START_UNIT: &str = "systemctl start ";
 
+/// Returns whether a command that baton may suggest has this name. After any other word, "baton" is
+/// the subject of a sentence.
+pub fn is_command_name(name: &str) -> bool {
+    Fix::TEMPLATES.iter().any(|template| template.split(' ').take(2).eq(["baton", name]))
+}
+
 /// Returns `text` with its commands as they must be typed in `shell`.
 pub fn adapt_commands(text: &str, shell: &ShellContext) -> String {
     let mut starts =
@@ -43,8 +49,7 @@ fn adapt_start(before: &str, command: &str, shell: &ShellContext) -> Option<(Str
     }
     let args = command.strip_prefix("baton ")?;
     let name = first_word(args)?;
-    let is_suggested = |template: &&str| template.split(' ').take(2).eq(["baton", name]);
-    if !Fix::TEMPLATES.iter().any(is_suggested) || args.starts_with("config example") {
+    if !is_command_name(name) || args.starts_with("config example") {
         return None;
     }
     let sentence = before.rsplit(". ").next()?;

@@ -13,7 +13,7 @@ use crate::group::state::Group;
 use crate::log::event::{ClusterEvent, CommandRejection};
 use crate::permit::state::has_room;
 use crate::state::ClusterState;
-use baton_base::id::{GroupName, NodeId, RolloutId};
+use baton_base::id::{GroupName, NodeId, ReleaseId, RolloutId};
 use baton_base::mutant::{self, Mutant};
 use baton_document::policy::cap::CapError;
 use baton_guard::alarm::AlarmKind;
@@ -108,6 +108,26 @@ impl Group {
                 && earlier.release == rollout.release
                 && earlier.phase == RolloutPhase::Done
         })
+    }
+
+    /// Returns the release that `rollout` was ordered to take away, if it leads to one that the
+    /// group had before. That may be the release of an aborted rollout.
+    pub fn rolls_back_from(&self, rollout: &Rollout) -> Option<ReleaseId> {
+        let earlier = || self.rollouts.iter().rev().filter(|it| it.id < rollout.id);
+        let mut aborted = earlier().take_while(|it| it.phase == RolloutPhase::Aborted);
+        let was_completed = earlier().any(|it| it.shows_completed(rollout.release));
+        let left = rollout
+            .previous
+            .or_else(|| Some(aborted.find(|it| it.release != rollout.release)?.release));
+        left.filter(|_| was_completed && !rollout.is_restart && !rollout.is_catch_up)
+    }
+
+    /// Returns the release that was in service before the stable one first was. The group has rolled
+    /// back from all later ones.
+    pub fn release_before_stable(&self) -> Option<ReleaseId> {
+        let mut completed = self.rollouts.iter().filter(|it| it.phase == RolloutPhase::Done);
+        let previous = completed.find(|it| Some(it.release) == self.stable)?.previous?;
+        self.rollback_candidates().find(|release| *release == previous)
     }
 }
 

@@ -42,7 +42,7 @@ impl TestCluster {
     }
 
     /// Returns the forms that level 8 has for artifacts.
-    pub(crate) fn retention_encodings() -> [(&'static str, Vec<u8>); 4] {
+    pub(crate) fn retention_encodings() -> [(&'static str, Vec<u8>); 5] {
         let release = ReleaseId([1; 32]);
         let policy =
             baton_document::policy::Policy { keep_releases: Some(3), ..Default::default() };
@@ -57,6 +57,13 @@ impl TestCluster {
                 }),
             ),
             ("KeepReleases", codec::encode(&policy)),
+            (
+                "Subject",
+                codec::encode(&baton_release::origin::Origin {
+                    subject: "a".into(),
+                    ..Default::default()
+                }),
+            ),
             ("SeededAhead", codec::encode(&Group { seeded_ahead: vec![release], ..Group::new() })),
         ]
     }

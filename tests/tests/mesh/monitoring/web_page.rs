@@ -15,7 +15,9 @@ use baton_node::web::{WebBackend, WebUi};
 use baton_protocol::node::Node;
 use baton_tests::binaries::run;
 use baton_tests::guide::command;
-use baton_tests::mesh::TestMesh;
+use baton_tests::haproxy;
+use baton_tests::mesh::{BalancerMode, MeshOptions, TestMesh};
+use baton_tests::monitored_haproxy::MonitoredHaproxy;
 use baton_tests::ports::free_port;
 use futures::future::BoxFuture;
 
@@ -51,6 +53,72 @@ fn operator_watches_three_servers_and_runs_each_command() {
     let rebound =
         run(rebound.args(["--noproxy", "*", "-i", "-H", "Host: evil.example.org", &origin])).stdout;
     assert!(rebound.starts_with("HTTP/1.1 421") && !rebound.contains("v1"), "{rebound}");
+}
+
+/// Turns on the page of the first node.
+fn serve_page(mesh: &mut TestMesh) {
+    mesh.add_keys(0, &format!("web_listen = '127.0.0.1:{}'", free_port()));
+}
+
+fn sign_in_link(mesh: &TestMesh) -> String {
+    mesh.cli(0, &["web"]).assert_code(0).stdout.lines().next().unwrap().to_owned()
+}
+
+#[test]
+fn aborted_and_failed_rollouts_leave_a_button_that_goes_back() {
+    let mut mesh = TestMesh::start(3, "1");
+    serve_page(&mut mesh);
+    let hold = mesh.dir().join("hold").display().to_string();
+    let hook = format!(
+        "[groups.web.hooks]\ntimeout = '3m'\nbefore_drain = ['sh', '-c', 'while [ -e {hold} ]; do sleep 0.1; done']\n"
+    );
+    (0..3).for_each(|index| mesh.add_config(index, &hook));
+    mesh.deploy("v1");
+    mesh.cli(0, &["group", "set", "web", "--stages", "60,100", "--soak", "1h"]).assert_code(0);
+    let [v2, v3, v4] = [("v2", ""), ("v3", ""), ("v4", "crash")]
+        .map(|(version, mode)| mesh.release(version, mode));
+    let pid = mesh.daemon_pid(2).as_raw_nonzero().to_string();
+    let arguments = ["rollbacks", &sign_in_link(&mesh), &hold, &pid, &v2, &v3, &v4];
+    run_browser_script(Some(mesh.shell(0, "")), &arguments);
+}
+
+#[test]
+fn group_of_plain_files_shows_its_transfers_and_activations_and_no_requests() {
+    let mut mesh =
+        crate::artifacts::start(2, "activate = 'echo \"<b>loaded\"; echo $BATON_VERSION'");
+    serve_page(&mut mesh);
+    let deploy = "head -c 300000 /dev/urandom >model; baton deploy model -g models --version v1";
+    run(&mut mesh.shell(0, deploy)).assert_code(0);
+    let texts =
+        ["v1, 293.0 KiB", r"^29\d.\d KiB$", "1, with 293.0 KiB", r"<b>loaded\nv1", "!Requests"];
+    run_browser_script(
+        None,
+        &[&["shows", &sign_in_link(&mesh), "/groups/models"], &texts[..]].concat(),
+    );
+}
+
+#[test]
+fn failed_release_shows_its_commit_its_charts_and_the_verdict_of_the_error_guard() {
+    let Some(program) = haproxy::find() else { return };
+    let options =
+        MeshOptions { nodes: 2, balancer: BalancerMode::Monitored, ..MeshOptions::default() };
+    let mut mesh = TestMesh::start_with(options);
+    serve_page(&mut mesh);
+    mesh.deploy("v1");
+    let balancer = MonitoredHaproxy::start(&program, &mesh, |text| text);
+    let script = format!(
+        "cd {}; git init -q; git add .; git -c user.name=team -c user.email=a@b commit -qm '<i>Round prices'; \
+         baton group set web --watch 5m; timeout 300 curl -s --noproxy '*' --rate 50/s -o /dev/null '127.0.0.1:{}/?[1-15000]' >/dev/null & \
+         baton deploy . --version v2; code=$?; kill $!; exit $code",
+        mesh.release("v2", "errors"),
+        balancer.haproxy.frontend_port
+    );
+    run(&mut mesh.shell(0, &script)).assert_code(3);
+    let texts = [r"<i>Round prices \(team\)", "Error guard: failed", "requests per"];
+    run_browser_script(
+        None,
+        &[&["shows", &sign_in_link(&mesh), "/groups/web"], &texts[..]].concat(),
+    );
 }
 
 /// Overviews of a simulated mesh. They are shown in a loop, ten each second.

@@ -101,14 +101,12 @@ fn commands_read_and_write_laptop_files_and_handle_sudo_prompts() {
         ),
         &["uploaded 2 B", "done: 2 of 2 on v2"],
     );
-    let web = "baton web -o json >/tmp/link & for i in $(seq 300); do grep -q link /tmp/link && break; sleep 0.1; done";
-    run_as_user(
-        laptop,
-        &format!(
-            "{web}; curl -sf $(grep -o 'http[^#]*' /tmp/link) | grep -c page.js; code=$?; kill $!; wait; exit $code"
-        ),
-        0,
-    );
+    let web = "timeout 600 baton web -o json >/tmp/link 2>&1 & echo $! >/tmp/pid; \
+        for i in $(seq 300); do grep -o 'http[^\"]*' /tmp/link && break; sleep 0.1; done";
+    let (link, network) = (run_as_user(laptop, web, 0), laptop.network_namespace());
+    let network = ("BATON_NETNS".as_ref(), network.as_ref());
+    baton_tests::browser::run_script([network], &["shows", link.trim(), "/", "serving v2"]);
+    run_as_user(laptop, "kill $(cat /tmp/pid)", 0);
 
     web1.output("sed -i 1d /home/dev/.bashrc && echo 'dev:open sesame' | chpasswd && sed -i 's/NOPASSWD: //' /etc/sudoers.d/dev");
     assert_contains_all(

@@ -137,7 +137,7 @@ impl MonitoredMesh {
         client.finish();
         self.web().output("! curl -sf lb1 && baton rollback -g web");
         self.assert_all_run("v1");
-        self.chat.wait_for("/", "the rollout of v1 has started, to go back from v2-bad");
+        self.chat.wait_for("/", "the rollback to v1 has started, to go back from v2-bad");
         let history = self.web().output("baton rollout list -g web");
         assert!(history.contains("went back to v1 afterwards"), "{history}");
     }

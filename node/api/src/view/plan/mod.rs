@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use baton_base::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
+use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_document::policy::RolloutStrategy;
 use baton_document::policy::cap::CapError;
@@ -59,6 +60,9 @@ pub struct RolloutPlan {
     pub version: Option<String>,
     /// Version that the group has now.
     pub previous: Option<String>,
+    /// Whether a release may have the subject of its commit, which all servers must be able to read.
+    #[serde(default)]
+    pub takes_subject: bool,
     /// Highest sequence number that the group has had. A new release needs a higher one.
     pub sequence: Option<u64>,
     /// Members that install without a permit, as they have never been ready.
@@ -244,6 +248,7 @@ pub fn plan(
         group: group_name.to_string(),
         version: release.map(|release| cluster.version_of(release)),
         previous: group.stable.map(|release| cluster.version_of(release)),
+        takes_subject: cluster.level() >= Level::EIGHTH,
         sequence: group.sequence.map(|sequence| sequence.0),
         installs: Vec::new(),
         restarts: Vec::new(),

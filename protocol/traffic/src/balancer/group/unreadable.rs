@@ -105,6 +105,12 @@ impl<'a, N: GroupNodes<'a>> GroupTraffic<'a, N> {
         update.is_some_and(|update| self.is_everywhere(node, update))
     }
 
+    /// Whether `node` has balancers, and none of them can be read.
+    pub fn is_unknown(self, node: NodeId) -> bool {
+        let mut watchers = self.nodes.watchers_of(node).peekable();
+        watchers.peek().is_some() && watchers.all(|watcher| self.backend(watcher).is_none())
+    }
+
     /// Describes the first problem in reading the balancers.
     pub fn read_problem(self) -> Option<Explanation> {
         Some(self.describe_unreadable(*self.unreadable_watchers().first()?))
