@@ -21,7 +21,7 @@ use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::source::{AssetArguments, ImageArguments};
-use crate::options::value::parse_duration;
+use crate::options::value::{parse_canary, parse_duration};
 use crate::provision::settings::fetch_group;
 use crate::terminal::output::show;
 use crate::terminal::signals::before_hangup;
@@ -42,6 +42,8 @@ use crate::views::{commits, lost_commit};
 ///   baton deploy
 ///
 ///   baton deploy ./build -g web --version v42
+///
+///   baton deploy --canary 5
 ///
 ///   baton deploy model.safetensors -g models --version v2
 ///
@@ -76,6 +78,9 @@ pub struct Arguments {
     /// Like --build, but as on a new server: use no cache, and fetch the runtimes, the dependencies and the base images again.
     #[arg(long, conflicts_with_all = ["image", "asset"])]
     clean_build: bool,
+    /// Give this release only so many percent of the users, until `baton rollout promote` or `baton rollback`. It replaces the group's stages this once.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_canary)]
+    canary: Option<u8>,
     /// Deploy also in a freeze window. The audit log records this. Not with --remote.
     #[arg(long)]
     ignore_freeze: bool,
@@ -177,6 +182,7 @@ impl Arguments {
             is_clean: self.clean_build,
             no_error_guard,
             allow_downtime,
+            canary: self.canary,
             queue_timeout: self.queue.then_some(self.timeout),
             expected_last_rollout: None,
         })

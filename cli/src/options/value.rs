@@ -60,6 +60,13 @@ pub fn percentages(list: &[Option<Percent>]) -> Result<Vec<u8>, String> {
     }
 }
 
+/// Parses the share of the users that a canary gets.
+pub fn parse_canary(text: &str) -> Result<u8, String> {
+    let share = parse_percent(text).ok().flatten().map(|percent| percent.value);
+    let share = share.filter(|share| baton_rollout::rollout::canary::CANARY_SHARES.contains(share));
+    share.ok_or_else(|| "write one whole percentage from 1 to 99, such as 5".to_owned())
+}
+
 /// Parses a number of servers.
 pub fn parse_count(text: &str) -> Result<u32, String> {
     text.trim()

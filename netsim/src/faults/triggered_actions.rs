@@ -298,6 +298,7 @@ impl World {
             person: "ann".to_owned(),
             skips_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         self.schedule_in(
             delay,

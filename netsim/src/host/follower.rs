@@ -233,6 +233,7 @@ impl World {
             person,
             skips_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         self.send_follower_request(
             host,

@@ -53,11 +53,12 @@ fn canary_rollout(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
     let group = cluster
         .groups()
         .get(&group())
-        .filter(|group| group.policy.strategy == RolloutStrategy::Canary)?;
+        .filter(|group| group.active_policy().strategy == RolloutStrategy::Canary)?;
     let rollout = group.active_rollout().filter(|it| it.previous.is_some())?;
     let is_first_rollout =
         group.rollouts.iter().filter(|it| it.release == rollout.release).count() == 1;
-    (is_first_rollout && rollout.stage + 1 < group.policy.stages.len()).then_some((group, rollout))
+    (is_first_rollout && rollout.stage + 1 < group.active_policy().stages.len())
+        .then_some((group, rollout))
 }
 
 /// Checks what the agent of `host` tells the balancer. A restored disk knows nothing of the

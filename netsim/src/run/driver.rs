@@ -333,7 +333,10 @@ impl RunDriver {
             world.seed(host, simulated_release);
             submit(world, host, Operation::Register { header });
         }
-        let operation = Box::new(deploy_forward(release));
+        let mut operation = Box::new(deploy_forward(release));
+        if let Operation::Deploy { canary, .. } = &mut *operation {
+            *canary = self.options.scenario.as_ref().and_then(|scenario| scenario.canary);
+        }
         world.schedule_in(
             Duration::from_secs(3),
             Event::OperatorRequest { host, operation, tries: 0 },

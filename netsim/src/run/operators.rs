@@ -230,6 +230,7 @@ impl RunDriver {
                 person: admin,
                 skips_guard: false,
                 allow_downtime: false,
+                canary: None,
             },
         );
     }
@@ -386,5 +387,6 @@ pub(crate) fn deployment(
         person: admin,
         skips_guard: false,
         allow_downtime,
+        canary: None,
     }
 }

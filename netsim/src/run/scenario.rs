@@ -88,6 +88,8 @@ pub struct Scenario {
     /// an approval.
     #[serde(default)]
     pub(crate) ci_key: bool,
+    /// Percentage of the users with which each release is deployed as a canary.
+    pub(crate) canary: Option<u8>,
     /// Releases after the first one, each rolled out when the one before is over.
     #[serde(default)]
     pub(crate) releases: Vec<ReleaseBehavior>,

@@ -93,6 +93,7 @@ impl RunDriver {
                     person: owner,
                     skips_guard: false,
                     allow_downtime: false,
+                    canary: None,
                 }
             }
             (None, _) if self.stage == RunStage::Settling => return,

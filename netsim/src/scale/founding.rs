@@ -82,6 +82,7 @@ pub(crate) fn found_mesh(
         person: admin,
         skips_error_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     let rollout = RolloutId(writer.commit(founder, ClusterCommand::CreateRollout(new_rollout))?);
     for config in configs {

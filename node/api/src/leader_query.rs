@@ -18,7 +18,12 @@ pub enum LeaderQuery {
     /// See [`view::RolloutView`].
     Rollout(GroupName, Option<RolloutId>),
     /// See [`view::RolloutPlan`].
-    RolloutPlan { group: GroupName, planned: view::PlannedRelease, allow_downtime: bool },
+    RolloutPlan {
+        group: GroupName,
+        planned: view::PlannedRelease,
+        #[serde(flatten)]
+        options: view::PlanOptions,
+    },
     /// See [`view::MaintenanceView`].
     Maintenance,
     /// Status, together with each [`view::ServerView`].
@@ -51,8 +56,8 @@ impl LeaderQuery {
                     has_balancers,
                 ))
             }
-            Self::RolloutPlan { group, planned, allow_downtime } => {
-                serde_json::to_vec(&view::plan(node, now, &group, &planned, allow_downtime).ok()?)
+            Self::RolloutPlan { group, planned, options } => {
+                serde_json::to_vec(&view::plan(node, now, &group, &planned, options).ok()?)
             }
         };
         response.ok()

@@ -17,6 +17,9 @@ pub struct DraftRequest {
     /// Whether to turn the error guard off for this rollout.
     #[serde(default)]
     pub no_error_guard: bool,
+    /// Percentage of the users that the release gets until it is promoted.
+    #[serde(default)]
+    pub canary: Option<u8>,
     /// Name of the admin who makes the request.
     pub person: String,
 }
@@ -36,6 +39,8 @@ pub struct RemotePlanRequest {
     pub group: GroupName,
     /// Version or id of a release.
     pub release: Option<String>,
+    #[serde(default)]
+    pub canary: Option<u8>,
 }
 
 /// Servers whose logs a key can read.

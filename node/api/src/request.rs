@@ -65,6 +65,9 @@ pub struct DeployRequest {
     /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
     #[serde(default)]
     pub allow_downtime: bool,
+    /// Percentage of the users that the release gets until a person promotes it, in place of the group's stages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<u8>,
     /// Person who acts.
     #[serde(default)]
     pub person: String,
@@ -79,6 +82,9 @@ pub struct PlanRequest {
     /// Whether the rollout would have a consent to downtime.
     #[serde(default)]
     pub allow_downtime: bool,
+    /// Percentage of the users that the release would get until a person promotes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<u8>,
     /// Version or id of a release.
     pub release: Option<String>,
     /// Directory or release file on this machine, instead of a release.

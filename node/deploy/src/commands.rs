@@ -49,13 +49,13 @@ pub(crate) async fn deploy(
     selected_release: &SelectedRelease,
 ) -> Result<Accepted, CommandError> {
     let Some(server) = client.remote() else { return client.deploy(&request).await };
-    let DeployRequest { group, release, no_error_guard, person, .. } = request;
-    let draft_request = DraftRequest { group, release, no_error_guard, person };
+    let DeployRequest { group, release, no_error_guard, canary, person, .. } = request;
+    let draft_request = DraftRequest { group, release, no_error_guard, canary, person };
     let draft = client.draft(&draft_request).await?;
     check_draft(
         &draft,
         server.signer().credential().mesh,
-        (&draft_request.group, no_error_guard),
+        (&draft_request.group, no_error_guard, canary),
         selected_release,
     )?;
     client
@@ -89,7 +89,7 @@ pub async fn control_rollout(
 fn check_draft(
     draft: &CommandDraft,
     mesh: MeshId,
-    (group, skips_guard): (&GroupName, bool),
+    (group, skips_guard, canary): (&GroupName, bool, Option<u8>),
     expected_release: &SelectedRelease,
 ) -> Result<(), CommandError> {
     let verified_release = release::verify(&draft.release, mesh, &KnownCredentials::default());
@@ -109,6 +109,7 @@ fn check_draft(
                 && new_rollout.group == *group
                 && new_rollout.release == id
                 && new_rollout.skips_error_guard == skips_guard
+                && new_rollout.canary == canary
                 && !new_rollout.allow_downtime =>
         {
             Ok(())
@@ -174,18 +175,20 @@ mod tests {
             person: String::new(),
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         let deploy = draft(ClusterCommand::CreateRollout(new));
         let v1 = SelectedRelease::from_header(&packed.header, String::new());
-        assert!(check_draft(&deploy, mesh, (&web, false), &v1).is_ok());
-        assert!(check_draft(&deploy, mesh, (&db, false), &v1).is_err());
-        assert!(check_draft(&deploy, mesh, (&web, true), &v1).is_err());
-        assert!(check_draft(&deploy, MeshId([3; 32]), (&web, false), &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false, None), &v1).is_ok());
+        assert!(check_draft(&deploy, mesh, (&db, false, None), &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, true, None), &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false, Some(5)), &v1).is_err());
+        assert!(check_draft(&deploy, MeshId([3; 32]), (&web, false, None), &v1).is_err());
         let v2 = SelectedRelease { version: "v2".to_owned(), ..v1.clone() };
-        assert!(check_draft(&deploy, mesh, (&web, false), &v2).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false, None), &v2).is_err());
         let other = SelectedRelease { service: Some("other".parse().unwrap()), ..v1.clone() };
-        assert!(check_draft(&deploy, mesh, (&web, false), &other).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, false, None), &other).is_err());
         let remove = ClusterCommand::Remove { node: NodeId([2; 32]), person: String::new() };
-        assert!(check_draft(&draft(remove), mesh, (&web, false), &v1).is_err());
+        assert!(check_draft(&draft(remove), mesh, (&web, false, None), &v1).is_err());
     }
 }

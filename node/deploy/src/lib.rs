@@ -100,6 +100,9 @@ pub struct DeployOptions {
     pub no_error_guard: bool,
     /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
     pub allow_downtime: bool,
+    /// Percentage of the users that the release gets until it is promoted.
+    #[serde(default)]
+    pub canary: Option<u8>,
     /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under
     /// way.
     #[serde(rename = "queue")]
@@ -120,6 +123,7 @@ impl DeployOptions {
             is_clean: false,
             no_error_guard: false,
             allow_downtime: false,
+            canary: None,
             queue_timeout: None,
             expected_last_rollout: None,
         }
@@ -302,6 +306,7 @@ async fn plan_and_submit(
         after: options.expected_last_rollout.map(|id| id.to_string()),
         no_error_guard: options.no_error_guard,
         allow_downtime: options.allow_downtime,
+        canary: options.canary,
         person: user_name(),
     };
     let accepted = commands::deploy(&context.client, deploy_request, release).await?;
@@ -343,6 +348,7 @@ pub async fn start_rollout(
     let selected_release = SelectedRelease::named(&release);
     let request = DeployRequest {
         allow_downtime,
+        canary: None,
         group,
         release,
         direction,

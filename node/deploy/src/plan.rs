@@ -34,6 +34,7 @@ pub async fn preview(
         directory: None,
         service: service.clone(),
         allow_downtime: options.allow_downtime,
+        canary: options.canary,
     };
     let (mut version, mut problems) = (version.clone(), Vec::new());
     // Dropping the source deletes its checkout, so it must live until the daemon has read it.
@@ -176,28 +177,37 @@ pub async fn fetch(
     client.plan(&new_plan_request(group, release)).await
 }
 
-/// Like [`fetch`], but honors the option `allow_downtime`.
+/// Like [`fetch`], but honors the options `allow_downtime` and `canary`.
 pub(super) async fn for_request(
     context: &ClientContext,
     options: &DeployOptions,
     release: Option<&str>,
 ) -> Result<RolloutPlan, CommandError> {
-    let allow_downtime = options.allow_downtime;
-    context
-        .client
-        .plan(&PlanRequest { allow_downtime, ..new_plan_request(&options.group, release) })
-        .await
+    let DeployOptions { allow_downtime, canary, .. } = *options;
+    let request =
+        PlanRequest { allow_downtime, canary, ..new_plan_request(&options.group, release) };
+    context.await_step("waiting for the servers' checks", context.client.plan(&request)).await
 }
 
 fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
     let (group, release) = (group.clone(), release.map(str::to_owned));
-    PlanRequest { group, release, directory: None, service: None, allow_downtime: false }
+    PlanRequest {
+        group,
+        release,
+        directory: None,
+        service: None,
+        allow_downtime: false,
+        canary: None,
+    }
 }
 
 /// Rejects a deployment that would be blocked regardless of its release.
 pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), CommandError> {
     if options.queue_timeout.is_none() {
         problem::stop(plan.problems_of(ProblemKind::Conflict))?;
+    }
+    if options.canary.is_some() {
+        problem::stop(plan.problems_of(ProblemKind::Canary))?;
     }
     if [&plan.installs, &plan.restarts, &plan.current].iter().all(|servers| servers.is_empty()) {
         return Err(CommandError::refused(format!(

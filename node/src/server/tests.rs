@@ -130,6 +130,7 @@ fn node_without_the_release_knows_its_health_check_path() {
         person,
         skips_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     for (number, operation) in [(1, Operation::Register { header }), (2, deploy)] {
         founder.handle(Input::Operate(RequestId(number), operation));
@@ -150,8 +151,14 @@ fn node_without_the_release_knows_its_health_check_path() {
 #[test]
 fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
     let warnings = |founder: &Founder| {
-        let plan = view::plan(&founder.node, founder.now, &web(), &PlannedRelease::Nothing, false)
-            .unwrap();
+        let plan = view::plan(
+            &founder.node,
+            founder.now,
+            &web(),
+            &PlannedRelease::Nothing,
+            Default::default(),
+        )
+        .unwrap();
         Vec::from_iter(
             plan.problems.iter().filter(|it| !it.blocks).map(baton_api::problem::describe),
         )

@@ -454,6 +454,10 @@ impl GateName {
         self.as_str() == "none"
     }
 
+    pub fn approval() -> Self {
+        Self(APPROVAL_GATE.into())
+    }
+
     /// Returns whether this is the manual approval gate.
     pub fn is_approval(&self) -> bool {
         self.as_str() == APPROVAL_GATE

@@ -254,6 +254,7 @@ impl TestCluster {
             person,
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         let applied = self.submit(1, ClusterCommand::CreateRollout(new));
         assert!(applied.outcome.is_ok(), "{applied:?}");
@@ -272,6 +273,7 @@ impl TestCluster {
             person,
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         }
     }
 

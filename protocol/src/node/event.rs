@@ -271,6 +271,8 @@ pub enum Operation {
         skips_guard: bool,
         /// Whether this rollout may restart the last server that serves.
         allow_downtime: bool,
+        /// Percentage of the users that the release gets until it is promoted.
+        canary: Option<u8>,
         person: String,
     },
     /// Set the limits of the rollback under way.

@@ -41,7 +41,7 @@ impl Node {
         random: u64,
         group: GroupName,
         release: ReleaseId,
-        skips_guard: bool,
+        (skips_guard, canary): (bool, Option<u8>),
         person: String,
     ) -> Result<Vec<u8>, OperationError> {
         let expected_generation = self.group_generation(&group)?;
@@ -57,6 +57,7 @@ impl Node {
             direction,
             skips_error_guard: skips_guard,
             allow_downtime: false,
+            canary,
             person,
         };
         self.draft(random, ClusterCommand::CreateRollout(new_rollout))

@@ -174,6 +174,7 @@ impl Node {
                 expected_last_rollout: after,
                 skips_guard,
                 allow_downtime,
+                canary,
                 person,
             } => {
                 // The log checks the generation, so it also rejects the command after a rollout
@@ -195,6 +196,7 @@ impl Node {
                     direction,
                     skips_error_guard: skips_guard,
                     allow_downtime,
+                    canary,
                     person,
                 })
             }

@@ -34,6 +34,29 @@ fn a_canary_gets_its_share_and_keeps_its_users_and_no_request_fails() {
 }
 
 #[test]
+fn canary_of_one_deployment_gets_its_share_until_it_is_promoted_and_changes_no_policy() {
+    let Some(program) = haproxy::find() else { return };
+    let options =
+        MeshOptions { nodes: 2, balancer: BalancerMode::Monitored, ..MeshOptions::default() };
+    let mesh = TestMesh::start_with(options);
+    mesh.deploy("v1");
+    let balancer = MonitoredHaproxy::start(&program, &mesh, |text| text);
+    let deploy = ["deploy", &mesh.release("v2", ""), "--version", "v2", "--canary", "5%"];
+    let paused = mesh.cli(0, &deploy).assert_code(4).stdout;
+    assert!(paused.contains("stage 1: 5 % of the users on 1 of 2 servers"), "{paused}");
+    let share = users::share_of("v2", &mut users::new_users(1_000), balancer.haproxy.frontend_port);
+    assert!((4.5..=5.5).contains(&share), "{share} %");
+    mesh.cli(0, &["rollout", "promote"]).assert_code(0);
+    mesh.cli(0, &["rollout", "show", "--wait"]).assert_code(0);
+    mesh.deploy("v3");
+
+    let rule = mesh.cli(0, &["group", "set", "web", "--canary", "5"]).assert_code(0).stdout;
+    assert!(rule.contains("5 %, then 100 % of the users") && rule.contains("approval"), "{rule}");
+    let typo = mesh.cli(0, &["group", "set", "wbe", "--canary", "5"]).assert_code(2).stderr;
+    assert!(typo.contains("there is no group wbe; the mesh has web"), "{typo}");
+}
+
+#[test]
 fn canary_is_rejected_with_a_fix_if_haproxy_cannot_give_its_share() {
     let Some(program) = haproxy::find() else { return };
     let mut trial = LoadTest::start(

@@ -278,6 +278,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         person: String::new(),
         skips_error_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     let commands = [
         sign_command(LogCommand::CreateRollout(deploy)),

@@ -7,14 +7,14 @@ use baton_base::id::GateName;
 use baton_document::policy::absence::{ABSENT_AFTER_MIN, AbsentAfter};
 use baton_document::policy::cap::Cap;
 use baton_document::policy::freeze::FreezeWindow;
-use baton_document::policy::{OnFailure, PolicyTable, RolloutStrategy, ZonePolicy};
+use baton_document::policy::{OnFailure, Policy, PolicyTable, RolloutStrategy, ZonePolicy};
 use baton_document::values::ConfigDuration;
 use baton_files::time_zone;
 use baton_spec::time_zone::TimeZone;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
 use crate::options::value::{
-    Percent, enum_parser, parse_duration, parse_item, parse_percent, percentages,
+    Percent, enum_parser, parse_canary, parse_duration, parse_item, parse_percent, percentages,
 };
 
 #[derive(Clone, Debug, clap::Args)]
@@ -30,6 +30,9 @@ pub struct PolicyOptions {
     /// all at once (blue-green, with --second-port).
     #[arg(long, ignore_case = true, value_parser = enum_parser::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
     pub(super) strategy: Option<RolloutStrategy>,
+    /// Give each new release this many percent of the users, until you promote it. Short for --strategy canary --stages PERCENT,100, with the gate `approval`.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_canary, conflicts_with_all = ["strategy", "stages"], help_heading = "Strategy")]
+    pub(super) canary: Option<u8>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',', value_parser = parse_percent, help_heading = "Strategy")]
     stages: Option<Vec<Option<Percent>>>,
@@ -82,7 +85,7 @@ impl PolicyOptions {
         let stages = self.stages.as_deref().map(percentages).transpose();
         let stages =
             stages.map_err(|reason| CommandError::refused(format!("--stages: {reason}")))?;
-        Ok(PolicyTable {
+        let table = PolicyTable {
             max_unavailable: self.max_unavailable.or(table.max_unavailable),
             min_healthy: self.min_healthy.map_or(table.min_healthy, ConfigDuration),
             allow_unproven: self.allow_unproven.unwrap_or(table.allow_unproven),
@@ -101,7 +104,11 @@ impl PolicyOptions {
             allow_half: self.allow_half.unwrap_or(table.allow_half),
             allow_downtime: self.allow_downtime.unwrap_or(table.allow_downtime),
             ..table
-        })
+        };
+        let Some(share) = self.canary else { return Ok(table) };
+        let Policy { strategy, stages, gates, .. } =
+            table.to_policy(TimeZone::default()).with_canary(share);
+        Ok(PolicyTable { strategy, stages, gates, ..table })
     }
 }
 

@@ -38,6 +38,8 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 ///   baton group set web --max-unavailable 10% --min-healthy 10s
 ///
+///   baton group set web --canary 5
+///
 ///   baton group set web --strategy canary --stages 5,25,100 --soak 10m
 ///
 ///   baton group set web --strategy blue-green --gates approval --keep 1h
@@ -222,7 +224,7 @@ async fn print_policy(
             format!("{}: a service counts as available after {time:?} of readiness", group)
         });
     }
-    if policy.strategy == Some(RolloutStrategy::Canary)
+    if (policy.strategy == Some(RolloutStrategy::Canary) || policy.canary.is_some())
         && fetch_group(globals, group).await?.settings.behind.is_none()
     {
         let apply_command = suggest(Fix::apply_haproxy(group));

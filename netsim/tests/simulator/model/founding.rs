@@ -157,6 +157,7 @@ pub(crate) fn roll_out(cluster: &mut ClusterState, ids: &mut RolloutIds) {
         person: String::new(),
         skips_error_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     assert!(apply_command(cluster, 0, ClusterCommand::CreateRollout(new)));
     ids.rollout = RolloutId(cluster.applied());

@@ -437,7 +437,7 @@ fn gate_views(local_node: &Node, now: Instant, name: &GroupName, group: &Group) 
         };
         readings.map(view).collect()
     };
-    group.policy.gates.iter().flat_map(view).collect()
+    group.active_gates().iter().flat_map(view).collect()
 }
 
 fn find_rollout<'a>(
@@ -539,7 +539,7 @@ pub fn rollout_summary(
     let (total, is_over) = (group.counted_members().count(), rollout.phase.is_over());
     let pending_count =
         rollout.target().map_or(0, |target| cluster.pending_members(group, target).count());
-    let (phase, reason) = phase_and_reason(rollout);
+    let ((phase, reason), policy) = (phase_and_reason(rollout), group.policy_of(rollout));
     let permits = cluster.permits().values().filter(|permit| permit.belongs_to(rollout.id));
     let permit_holders: Vec<_> = permits.map(|permit| cluster.node_name(permit.node)).collect();
     let evaluation = local_node
@@ -599,7 +599,7 @@ pub fn rollout_summary(
         leader: local_node.leader().map(|node| cluster.node_name(node)),
         no_leader: MissingLeader::find(local_node),
         stage: rollout.stage + 1,
-        stages: group.policy.stages.len(),
+        stages: policy.stages.len(),
         share_of_users: group.active_canary_stage().filter(|_| is_last).map(|stage| stage.share),
         switch: rollout.switch,
         total,
@@ -613,7 +613,7 @@ pub fn rollout_summary(
         permits: permit_holders.len(),
         tasks: rollout.tasks.iter().map(|task| task_view(cluster, rollout, task)).collect(),
         gates: gate_views(local_node, now, name, group),
-        stage_plan: if group.policy.stages.len() > 1 { planned_stages(group) } else { Vec::new() },
+        stage_plan: if policy.stages.len() > 1 { planned_stages(group) } else { Vec::new() },
         holders: permit_holders,
         spread: rollout.target().filter(|_| !is_over).and_then(|target| {
             distribution_progress(local_node, now, target, group.present_members())

@@ -25,6 +25,7 @@ pub(super) async fn check(
         directory: None,
         service: None,
         allow_downtime: false,
+        canary: None,
     };
     let plan = context.client.plan(&plan_request).await?;
     let servers =

@@ -24,7 +24,7 @@ use baton_api::fix::ShellContext;
 use baton_api::problem::{self, Problem, ProblemKind};
 use baton_api::request::PlanRequest;
 use baton_api::requirements::{MissingRequirements, RequirementsRequest};
-use baton_api::view::{PlannedRelease, RolloutPlan};
+use baton_api::view::{PlanOptions, PlannedRelease, RolloutPlan};
 use baton_api::{LeaderQuery, view};
 use baton_host::store::ReleaseFile;
 
@@ -41,7 +41,8 @@ pub(crate) async fn plan(
     State(node): NodeExtractor,
     Body(body): Body<PlanRequest>,
 ) -> Reply<RolloutPlan> {
-    let PlanRequest { group, release, directory, service, allow_downtime } = body;
+    let PlanRequest { group, release, directory, service, allow_downtime, canary } = body;
+    let options = PlanOptions { allow_downtime, canary };
     let (mut rejections, source_directory) = (Vec::new(), directory.clone());
     let planned_release = match (release, directory) {
         (Some(release), _) => PlannedRelease::Release(release),
@@ -64,8 +65,7 @@ pub(crate) async fn plan(
     let name = group.clone();
     let rights = inspect(&node, move |state, _| state.check_operator_rights(&name));
     rejections.extend(rights.await?.0.err().map(|rejection| rejection.to_string()));
-    let mut plan =
-        build_plan(&node, group, planned_release, source_directory, allow_downtime).await?;
+    let mut plan = build_plan(&node, group, planned_release, source_directory, options).await?;
     plan.problems.splice(..0, rejections.iter().map(|text| ProblemKind::Rejected.blocker(text)));
     Ok(Json(plan))
 }
@@ -99,13 +99,13 @@ pub(crate) async fn build_plan(
     group: GroupName,
     planned: PlannedRelease,
     source_directory: Option<PathBuf>,
-    allow_downtime: bool,
+    options: PlanOptions,
 ) -> Result<RolloutPlan, ApiError> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let plan = loop {
         let name = group.clone();
         let is_joining = inspect(node, move |state, _| view::is_joining(state, &name)).await?.0;
-        let plan = current_plan(node, group.clone(), planned.clone(), allow_downtime).await;
+        let plan = current_plan(node, group.clone(), planned.clone(), options).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || Instant::now() >= deadline {
             break plan?;
@@ -183,7 +183,7 @@ pub(crate) async fn enforce_checks(
             }
             Change::Operation(_) => return None,
         };
-        let mut plan = view::plan(state, now, &name, &planned, false).ok()?;
+        let mut plan = view::plan(state, now, &name, &planned, PlanOptions::default()).ok()?;
         if let Change::Restart(Some(only)) = &change {
             plan.restarts.retain(|server| server == only.as_str());
             plan.installs.clear();
@@ -211,15 +211,17 @@ async fn current_plan(
     node: &NodeHandle,
     group: GroupName,
     planned_release: PlannedRelease,
-    allow_downtime: bool,
+    options: PlanOptions,
 ) -> Result<RolloutPlan, ApiError> {
     let (name, planned) = (group.clone(), planned_release.clone());
-    let query = LeaderQuery::RolloutPlan { group: name, planned, allow_downtime };
-    if let Some(plan) = node.query_leader::<RolloutPlan>(&query).await {
+    let query = LeaderQuery::RolloutPlan { group: name, planned, options };
+    let leader_plan = node.query_leader::<RolloutPlan>(&query).await;
+    // A leader of the previous release would plan without the canary.
+    if let Some(plan) = leader_plan.filter(|plan| options.canary.is_none() || plan.takes_subject) {
         return Ok(plan);
     }
     let plan = inspect(node, move |node_state, now| {
-        view::plan(node_state, now, &group, &planned_release, allow_downtime)
+        view::plan(node_state, now, &group, &planned_release, options)
     });
     plan.await?.0.map_err(ApiError::refused)
 }

@@ -115,6 +115,7 @@ pub(crate) async fn deploy(
         direction,
         no_error_guard: skips_guard,
         allow_downtime,
+        canary,
         after,
         person,
     } = body;
@@ -140,6 +141,7 @@ pub(crate) async fn deploy(
         person,
         skips_guard,
         allow_downtime,
+        canary,
     };
     start_rollout(&node, &group, deploy).await
 }
@@ -233,6 +235,7 @@ pub(crate) async fn submit_confirmed_action(
             person,
             skips_guard: false,
             allow_downtime: false,
+            canary: None,
         })
     });
     let result = match operation.await?.0 {

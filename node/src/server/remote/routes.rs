@@ -145,10 +145,12 @@ async fn plan(
     Extension(client): ClientExtractor,
     Body(body): Body<RemotePlanRequest>,
 ) -> Reply<RolloutPlan> {
-    let RemotePlanRequest { group, release } = body;
+    let RemotePlanRequest { group, release, canary } = body;
     check_group(&node, client, &group).await?;
     let planned = release.map_or(PlannedRelease::Nothing, PlannedRelease::NewOrEarlier);
-    build_plan(&node, group, planned, None, false).await.map(Json)
+    build_plan(&node, group, planned, None, view::PlanOptions { allow_downtime: false, canary })
+        .await
+        .map(Json)
 }
 
 /// Returns a random number that makes a draft unique.
@@ -163,7 +165,7 @@ async fn draft(
     Extension(client): ClientExtractor,
     Body(body): Body<DraftRequest>,
 ) -> Reply<CommandDraft> {
-    let DraftRequest { group, release: release_name, no_error_guard, person } = body;
+    let DraftRequest { group, release: release_name, no_error_guard, canary, person } = body;
     check_group(&node, client, &group).await?;
     enforce_checks(&node, &group, Change::Rollout(release_name.clone())).await?;
     let nonce = random_nonce()?;
@@ -174,7 +176,8 @@ async fn draft(
         let release =
             node_state.cluster().releases().get(&release_id).map(|release| release.signed.clone());
         let release = release.ok_or_else(|| format!("{group} has no release {release_name}"))?;
-        let drafted = node_state.draft_deployment(nonce, group, release_id, no_error_guard, person);
+        let drafted =
+            node_state.draft_deployment(nonce, group, release_id, (no_error_guard, canary), person);
         let statement = drafted.map_err(|error| error.to_string())?;
         Ok::<_, String>(CommandDraft { statement, release })
     });

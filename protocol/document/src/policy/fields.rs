@@ -149,6 +149,19 @@ policy_fields! {
     }
 }
 
+impl Policy {
+    /// Returns this policy with one stage, in which a release has `share` percent of the users until
+    /// an admin promotes it. The soak and the other gates stay.
+    #[must_use]
+    pub fn with_canary(&self, share: u8) -> Self {
+        let mut gates = self.gates.clone();
+        if !gates.iter().any(GateName::is_approval) {
+            gates.push(GateName::approval());
+        }
+        Self { strategy: RolloutStrategy::Canary, stages: vec![share, 100], gates, ..self.clone() }
+    }
+}
+
 impl Default for PolicyTable {
     fn default() -> Self {
         Self { zones: ZonePolicy::Keep, ..Self::from(&Policy::default()) }

@@ -70,6 +70,7 @@ fn start_staging_rollout(leader: &mut TestLeader) -> NodeId {
         person,
         skips_error_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     leader.mesh.submit_ok(1, ClusterCommand::CreateRollout(new));
     leader.advance(2);

@@ -99,7 +99,8 @@ impl ObservedRollout {
             events.push(context.event(EventKind::RolloutResumed, &wait.occasion, "goes on"));
         }
         if rollout.stage > self.stage {
-            let (stage, stages) = (rollout.stage + 1, context.group.policy.stages.len());
+            let (stage, stages) =
+                (rollout.stage + 1, context.group.policy_of(rollout).stages.len());
             let message = format!("is in stage {stage} of {stages}");
             events.push(context.event(EventKind::RolloutAdvanced, &stage.to_string(), &message));
         }

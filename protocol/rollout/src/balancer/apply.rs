@@ -107,7 +107,8 @@ impl ClusterState {
 
 impl Group {
     pub fn is_concerned_by(&self, warning: &BalancerConfigWarning) -> bool {
-        let binds_users = self.policy.strategy == RolloutStrategy::Canary || self.has_affinity();
+        let binds_users =
+            self.active_policy().strategy == RolloutStrategy::Canary || self.has_affinity();
         warning.impact.matters(self.stable.map(|_| !self.can_switch_files), binds_users)
     }
 

@@ -79,20 +79,29 @@ impl<'a> GroupStatus<'a> {
         }
     }
 
-    /// Returns why a new release cannot get the traffic shares that the group's policy names, with
-    /// the fix.
+    /// Like [`Self::traffic_share_problem`], and names the command that gives up the canary.
     pub fn traffic_share_blocker(self) -> Option<Explanation> {
+        let (name, problem) = (self.name, self.traffic_share_problem()?);
+        Some(match self.group.active_rollout().and_then(|rollout| rollout.canary) {
+            Some(_) => problem.suggest(". To take the canary back: ", Fix::roll_back(name)),
+            None => problem.suggest(
+                ". To give all servers their full weight instead: ",
+                Fix::set_group(name).option("--strategy", "rolling"),
+            ),
+        })
+    }
+
+    /// Returns why a new release cannot get the traffic shares that its policy names.
+    pub fn traffic_share_problem(self) -> Option<Explanation> {
         let Self { name, group, .. } = self;
         group.share_of_users(0)?;
-        let blocker = match group.impossible_share() {
-            Some(share) => Explanation::from(format!(
+        match group.impossible_share() {
+            Some(share) => Some(Explanation::from(format!(
                 "{share} % of the users need all servers of {name}: add a server, or choose \
-                 smaller --stages"
-            )),
-            None => self.traffic().share_blocker(&Vec::from_iter(group.counted_members()))?,
-        };
-        let fix = Fix::set_group(name).option("--strategy", "rolling");
-        Some(blocker.suggest(". To give all servers their full weight instead: ", fix))
+                 a smaller share"
+            ))),
+            None => self.traffic().share_blocker(&Vec::from_iter(group.counted_members())),
+        }
     }
 
     /// Returns the group's public site, as a watcher has reported it.

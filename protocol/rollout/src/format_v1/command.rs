@@ -136,6 +136,7 @@ pub(super) fn apply(
                 skips_error_guard: false,
                 allow_downtime: false,
                 person,
+                canary: None,
             })
         }
         CommandV1::Decide(decision) => C::Decide(Decision {

@@ -218,6 +218,7 @@ impl From<RolloutV1> for Rollout {
         let (person, origin, created_at, ended_at) = old_rollout.request;
         let (switch, restart, urgent, tasks) = Default::default();
         Self {
+            canary: None,
             id,
             group,
             release,

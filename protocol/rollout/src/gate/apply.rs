@@ -9,10 +9,10 @@ use baton_base::id::{GateName, GroupName, NodeId};
 impl Group {
     /// Returns the gates that apply to the active rollout. A release that the group has completed
     /// before has none, because a gate must never stop a rollback or a restart.
-    pub fn active_gates(&self) -> &[GateName] {
+    pub fn active_gates(&self) -> Vec<GateName> {
         let is_proven =
             self.active_rollout().is_some_and(|it| self.completed.contains(&it.release));
-        if is_proven { &[] } else { &self.policy.gates }
+        if is_proven { Vec::new() } else { self.active_policy().gates.clone() }
     }
 }
 
@@ -53,7 +53,7 @@ impl ClusterState {
     /// Returns each stage that waits for gates, together with those gates.
     pub fn gated_stages(&self) -> GatedStages {
         let stages = self.groups.iter().filter_map(|(name, group)| {
-            Some((name.clone(), (self.gated_stage(group)?, group.active_gates().to_vec())))
+            Some((name.clone(), (self.gated_stage(group)?, group.active_gates())))
         });
         stages.collect_map()
     }

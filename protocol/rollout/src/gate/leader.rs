@@ -35,7 +35,8 @@ impl HealthReports {
             policy.gates.iter().filter(|it| !it.is_approval()).filter_map(gate_blocker),
         );
         let group = cluster.groups().get(name).filter(|group| group.stable.is_some());
-        if let Some(mut group) = group.filter(|it| it.is_watched() || !has_balancers).cloned() {
+        if let Some(group) = group.filter(|it| it.is_watched() || !has_balancers) {
+            let mut group = group.for_next_rollout(None);
             group.policy = policy;
             let status = GroupStatus { now, cluster, reports: self, name, group: &group };
             blockers.extend(status.traffic_share_blocker().map(|it| it.text));

@@ -162,8 +162,12 @@ impl Group {
 
     /// Returns how many members must be updated by the end of `stage`, rounded up.
     pub fn stage_quota(&self, stage: usize) -> usize {
+        self.servers_for(self.active_policy().stages.get(stage).copied().unwrap_or(100))
+    }
+
+    /// Returns how many members are `share` percent of the group, rounded up.
+    pub(crate) fn servers_for(&self, share: u8) -> usize {
         let total = self.counted_members().count();
-        let share = self.policy.stages.get(stage).copied().unwrap_or(100);
         (total * usize::from(share)).div_ceil(100).clamp(1.min(total), total)
     }
 

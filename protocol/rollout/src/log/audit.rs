@@ -220,10 +220,13 @@ pub(crate) fn describe(
                 if new_rollout.skips_error_guard { ", without the error guard" } else { "" };
             let downtime =
                 if new_rollout.allow_downtime { ", with downtime if necessary" } else { "" };
+            let canary =
+                new_rollout.canary.map(|share| format!(", first to {share} % of the users"));
+            let canary = canary.unwrap_or_default();
             (
                 Some(&new_rollout.person),
                 format!(
-                    "{verb} {} on {}{guard}{downtime}",
+                    "{verb} {} on {}{canary}{guard}{downtime}",
                     release_name(&new_rollout.release),
                     new_rollout.group
                 ),

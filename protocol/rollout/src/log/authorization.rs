@@ -271,8 +271,10 @@ impl ClusterState {
         let may_deploy = release.zip(rights).is_some_and(|(release, rights)| {
             rights.may_deploy(&release.header.service, &new_rollout.group)
         });
+        let loosens_policy = (new_rollout.canary.zip(self.groups.get(&new_rollout.group)))
+            .is_some_and(|(share, group)| group.is_loosened_by_canary(share));
         match self.check_operator(now, operator, Some(&new_rollout.group)) {
-            Err(CommandRejection::MissingRight { .. }) if may_deploy => Ok(()),
+            Err(CommandRejection::MissingRight { .. }) if may_deploy && !loosens_policy => Ok(()),
             result => result,
         }
     }
@@ -449,6 +451,7 @@ mod tests {
             person: String::new(),
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         let deploy = || ClusterCommand::CreateRollout(new.clone());
         for other in [ci("other", "web"), ci(&service, "db")] {
@@ -546,6 +549,7 @@ mod tests {
             person: String::new(),
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         let all = operator(Scope::All);
         let signed = mesh.sign(2, Some(&all), ClusterCommand::CreateRollout(new));

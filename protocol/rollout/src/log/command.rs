@@ -372,6 +372,10 @@ pub struct NewRollout {
     /// serving.
     #[serde(with = "Field::<6>")]
     pub allow_downtime: bool,
+    /// Percentage of the users that the release gets until an admin promotes it, in place of the
+    /// group's stages.
+    #[serde(with = "Field::<8>")]
+    pub canary: Option<u8>,
     pub person: String,
 }
 

@@ -124,7 +124,7 @@ impl ClusterState {
 
     /// Begins the next stage.
     fn advance(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
-        let last_stage = self.group(name)?.policy.stages.len().saturating_sub(1);
+        let last_stage = self.group(name)?.active_policy().stages.len().saturating_sub(1);
         if !self.pause_in_freeze(name, now)? {
             let rollout = self.active_rollout_mut(name)?;
             (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last_stage), false);

@@ -1,11 +1,17 @@
 //! Canaries: servers that try a new release on a share of the traffic.
 
+use core::ops::RangeInclusive;
+use std::borrow::Cow;
+
 use super::state::{Rollout, RolloutPhase};
 use crate::group::state::{Group, MemberState};
 use crate::log::event::CommandRejection;
 use baton_base::id::ReleaseId;
-use baton_document::policy::RolloutStrategy;
+use baton_document::policy::{Policy, RolloutStrategy};
 use baton_traffic::balancer::weight::Weight;
+
+/// Percentages of the users that a canary may get.
+pub const CANARY_SHARES: RangeInclusive<u8> = 1..=99;
 
 /// Stage in which a new release gets only a share of the users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +42,37 @@ impl CanaryStage {
 }
 
 impl Group {
+    /// Returns the policy whose strategy, stages and gates apply to `rollout`.
+    pub fn policy_of(&self, rollout: &Rollout) -> Cow<'_, Policy> {
+        let own_policy = rollout.canary.map(|share| self.policy.with_canary(share));
+        own_policy.map_or(Cow::Borrowed(&self.policy), Cow::Owned)
+    }
+
+    /// Returns the policy of the active rollout, or else that of the next one.
+    pub fn active_policy(&self) -> Cow<'_, Policy> {
+        self.active_rollout().map_or(Cow::Borrowed(&self.policy), |it| self.policy_of(it))
+    }
+
+    /// Returns the group as a new rollout with this `canary` would find it.
+    #[must_use]
+    pub fn for_next_rollout(&self, canary: Option<u8>) -> Self {
+        let mut group = self.clone();
+        group.rollouts.iter_mut().for_each(|rollout| rollout.canary = None);
+        if let Some(share) = canary {
+            group.policy = self.policy.with_canary(share);
+        }
+        group
+    }
+
+    /// Returns whether a canary of one rollout would reach users sooner than the group's own stages
+    /// or its blue-green switch allow. A key that may only deploy must not get around those.
+    pub(crate) fn is_loosened_by_canary(&self, share: u8) -> bool {
+        match self.policy.stages[..] {
+            [_] => self.policy.strategy == RolloutStrategy::BlueGreen,
+            [first, _] => share > first,
+            _ => true,
+        }
+    }
     /// Returns the canary stage that the group is in. The stage outlasts a pause, an abort and a
     /// rollback, because none of them may send more traffic to a release that is in doubt.
     pub fn canary_stage(&self) -> Option<CanaryStage> {
@@ -49,11 +86,12 @@ impl Group {
             may_spread || unproven_releases.clone().any(|release| release == rollout.release)
         };
         let rollout = self.rollouts.iter().rfind(|it| is_unproven(&it.release))?;
-        let share = self.share_of_users(rollout.stage).filter(|_| has_canaries(rollout))?;
+        let share =
+            share_in(&self.policy_of(rollout), rollout.stage).filter(|_| has_canaries(rollout))?;
         let returns_to = Some(last_rollout.release).filter(|release| !is_unproven(release));
         // Count the servers that have yet to update, so that the share grows toward its target and
         // never exceeds it.
-        let canaries = unproven_releases.count().max(self.stage_quota(rollout.stage));
+        let canaries = unproven_releases.count().max(self.servers_for(share));
         let (weight, stable_weight) = match self.external_balancer() {
             Some(_) => Weight::within_server(share, canaries, self.counted_members().count()),
             None => (
@@ -87,8 +125,7 @@ impl Group {
     /// Returns the percentage of the users that a new release gets in a stage; `None` if all
     /// servers have full weight then.
     pub fn share_of_users(&self, stage: usize) -> Option<u8> {
-        let share = self.policy.stages.get(stage).copied();
-        share.filter(|share| *share < 100 && self.policy.strategy == RolloutStrategy::Canary)
+        share_in(&self.active_policy(), stage)
     }
 
     /// Returns the first share in the policy that needs all servers, so that none is left for the
@@ -96,18 +133,51 @@ impl Group {
     pub fn impossible_share(&self) -> Option<u8> {
         let needs_all_servers =
             |stage: &usize| self.stage_quota(*stage) == self.counted_members().count();
-        (0..self.policy.stages.len())
+        (0..self.active_policy().stages.len())
             .filter(needs_all_servers)
             .find_map(|stage| self.share_of_users(stage))
     }
 }
 
+fn share_in(policy: &Policy, stage: usize) -> Option<u8> {
+    let share = policy.stages.get(stage).copied();
+    share.filter(|share| *share < 100 && policy.strategy == RolloutStrategy::Canary)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::command::{ClusterCommand, RolloutOperation};
+    use crate::log::command::{ClusterCommand, NewRollout, RolloutOperation};
     use crate::tests::TestCluster;
     use baton_document::policy::PolicyChange;
+
+    #[test]
+    fn canary_of_one_rollout_waits_for_approval_and_leaves_the_policy_alone() {
+        let mut mesh = TestCluster::new(4, "1");
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        let direction = crate::rollout::state::RolloutDirection::Forward;
+        let new = NewRollout { direction, canary: Some(5), ..mesh.rollback(mesh.new_release) };
+        mesh.submit_ok(1, ClusterCommand::CreateRollout(new));
+        mesh.rollout = mesh.cluster.groups()[&mesh.group].last_rollout().unwrap();
+        mesh.update(2);
+        let group = &mesh.cluster.groups()[&mesh.group];
+        assert_eq!(group.active_canary_stage().unwrap().share, 5);
+        assert!(mesh.cluster.gated_stage(group).is_some() && group.active_gates()[0].is_approval());
+        assert_eq!((&group.policy.stages, group.policy.gates.len()), (&vec![100], 0));
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        let group = &mesh.cluster.groups()[&mesh.group];
+        assert_eq!(group.canary_stage().unwrap().share, 5, "an abort sends no more users");
+        assert_eq!(group.share_of_users(0), None, "the next rollout is no canary");
+    }
+
+    #[test]
+    fn only_a_smaller_canary_keeps_the_stages_of_a_group() {
+        let loosens = |stages: &[u8], share| {
+            let mesh = with_canaries(4, stages);
+            mesh.cluster.groups()[&mesh.group].is_loosened_by_canary(share)
+        };
+        assert!(!loosens(&[10, 100], 10) && loosens(&[10, 100], 11) && loosens(&[10, 50, 100], 5));
+    }
 
     fn with_canaries(servers: u8, stages: &[u8]) -> TestCluster {
         let mut mesh = TestCluster::new(servers, "1");

@@ -122,6 +122,7 @@ impl ClusterState {
             person: CATCH_UP_AUTHOR.to_owned(),
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         let events = self.create_rollout(index, verified, &new_rollout)?;
         let rollout = self.active_rollout_mut(name)?;

@@ -1,5 +1,6 @@
 //! Creates a rollout, for a release or for a restart.
 
+use super::canary::CANARY_SHARES;
 use super::state::{
     HoldReason, RollbackLimits, Rollout, RolloutDirection, RolloutObservations, RolloutPhase,
 };
@@ -58,6 +59,7 @@ impl ClusterState {
         let tasks = group.tasks_for_rollout(new_rollout.release, task_summaries);
         // Stages try a new release on a few servers first. They must not slow down a rollback.
         let skips_stages = group.stable.is_none() || group.completed.contains(&new_rollout.release);
+        let canary = new_rollout.canary.filter(|_| !skips_stages);
         let last_stage = group.policy.stages.len().saturating_sub(1);
         let has_owner = matches!(verified.command, ClusterCommand::CreateRollout(_));
         let mut rollout = Rollout {
@@ -67,7 +69,8 @@ impl ClusterState {
             previous: group.stable.filter(|stable| *stable != new_rollout.release),
             phase: RolloutPhase::Forward,
             stage: if skips_stages { last_stage } else { 0 },
-            switch: group.first_switch_step(new_rollout.release),
+            switch: group.first_switch_step(new_rollout.release).filter(|_| canary.is_none()),
+            canary,
             promoted: false,
             failed_members: std::collections::BTreeMap::new(),
             resume_count: 0,
@@ -178,6 +181,7 @@ impl ClusterState {
             person,
             skips_error_guard: false,
             allow_downtime: false,
+            canary: None,
         };
         let events = self.create_rollout(index, verified, &new_rollout)?;
         let group = self.group_mut(name)?;
@@ -251,6 +255,11 @@ impl ClusterState {
         if group.generation != new_rollout.expected_generation {
             return Err(CommandRejection::Stale(group.generation));
         }
+        if new_rollout.canary.is_some_and(|share| !CANARY_SHARES.contains(&share)) {
+            return Err(CommandRejection::Policy(
+                "a canary gets 1 to 99 % of the users".to_owned(),
+            ));
+        }
         let release = self.registered(new_rollout.release)?;
         let header = &release.header;
         self.check_service((&new_rollout.group, group), release)?;
@@ -307,7 +316,9 @@ impl ClusterState {
             );
             return Err(CommandRejection::NotForward(text));
         }
-        if let Some(blocker) = self.blue_green_blocker(&new_rollout.group, group) {
+        if new_rollout.canary.is_none()
+            && let Some(blocker) = self.blue_green_blocker(&new_rollout.group, group)
+        {
             return Err(CommandRejection::Policy(blocker));
         }
         let is_urgent = new_rollout.direction == RolloutDirection::Urgent

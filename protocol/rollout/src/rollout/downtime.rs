@@ -43,8 +43,8 @@ impl ClusterState {
     pub(crate) fn skip_canary_stages_if_alone(&mut self) -> Vec<ClusterEvent> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {
-            let last_stage = group.policy.stages.len().saturating_sub(1);
-            if group.policy.strategy == RolloutStrategy::Canary
+            let last_stage = group.active_policy().stages.len().saturating_sub(1);
+            if group.active_policy().strategy == RolloutStrategy::Canary
                 && group.has_downtime_consent()
                 && group.counted_members().count() == 1
                 && let Some(rollout) =

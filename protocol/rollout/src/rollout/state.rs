@@ -224,6 +224,9 @@ pub struct Rollout {
     /// Commands that the last reason to pause or block suggests.
     #[serde(with = "Field::<7>")]
     pub last_hold_fixes: Vec<Fix>,
+    /// Share of a canary that was ordered for this rollout alone: see `Group::policy_of`.
+    #[serde(with = "Field::<8>")]
+    pub canary: Option<u8>,
 }
 
 /// State of a rollout.

@@ -273,6 +273,7 @@ impl ClusterState {
             skips_error_guard: change.activation == SettingsActivation::Unguarded,
             allow_downtime: false,
             person: change.person.clone(),
+            canary: None,
         };
         self.create_rollout(index, verified, &new_rollout)
     }

@@ -42,7 +42,7 @@ impl TestCluster {
     }
 
     /// Returns the forms that level 8 has for artifacts.
-    pub(crate) fn retention_encodings() -> [(&'static str, Vec<u8>); 5] {
+    pub(crate) fn retention_encodings() -> [(&'static str, Vec<u8>); 6] {
         let release = ReleaseId([1; 32]);
         let policy =
             baton_document::policy::Policy { keep_releases: Some(3), ..Default::default() };
@@ -57,6 +57,13 @@ impl TestCluster {
                 }),
             ),
             ("KeepReleases", codec::encode(&policy)),
+            (
+                "Canary",
+                codec::encode(&NewRollout {
+                    canary: Some(5),
+                    ..Self::new(1, "1").rollback(release)
+                }),
+            ),
             (
                 "Subject",
                 codec::encode(&baton_release::origin::Origin {
@@ -148,6 +155,7 @@ impl TestCluster {
             skips_error_guard: false,
             allow_downtime: true,
             person: "ann".into(),
+            canary: None,
         };
         self.cluster.check_rollout(group, &rollout, UnixTime(0))
     }

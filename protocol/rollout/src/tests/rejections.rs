@@ -645,6 +645,7 @@ fn second_rollout_conflicts_with_the_active_one() {
         person: String::new(),
         skips_error_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     let refused = mesh.submit(2, ClusterCommand::CreateRollout(new)).outcome.unwrap_err();
     assert!(
@@ -741,6 +742,7 @@ fn revoked_key_blocks_new_rollouts_but_not_the_running_release() {
                 person,
                 skips_error_guard: false,
                 allow_downtime: false,
+                canary: None,
             }),
         )
         .outcome

@@ -384,6 +384,7 @@ fn forged_state(truth: &ClusterState, victim: u8, header: &SignedHeader) -> Clus
         person,
         skips_error_guard: false,
         allow_downtime: false,
+        canary: None,
     };
     let cluster = put(ClusterCommand::CreateRollout(rollout));
     // The replicated state refuses a release of a stranger, so the signature is replaced in the
@@ -562,8 +563,13 @@ fn a_release_that_was_made_on_a_witness_reaches_the_others() {
     mesh.feed(2, Input::Store(present));
     mesh.feed(0, Input::Operate(RequestId(1), Operation::Register { header }));
     mesh.advance(5);
-    let drafted =
-        mesh.hosts[0].peer.draft_deployment(1, "web".parse().unwrap(), release, false, person);
+    let drafted = mesh.hosts[0].peer.draft_deployment(
+        1,
+        "web".parse().unwrap(),
+        release,
+        (false, None),
+        person,
+    );
     let order = ExternallySignedCommand::sign(&operator(), drafted.unwrap());
     mesh.feed(0, Input::Operate(RequestId(2), Operation::External(order)));
     mesh.advance(10);

@@ -30,6 +30,8 @@ pub(super) struct PlannedChange<'a> {
     pub(super) group: &'a Group,
     pub(super) planned: &'a PlannedRelease,
     pub(super) release: Option<ReleaseId>,
+    /// Share of a canary for this release alone.
+    pub(super) canary: Option<u8>,
     pub(super) plan: &'a RolloutPlan,
 }
 
@@ -113,6 +115,7 @@ impl<'a> PlannedChange<'a> {
                     person: String::new(),
                     skips_error_guard: false,
                     allow_downtime: false,
+                    canary: None,
                 };
                 cluster.check_rollout(group, &new_rollout, UnixTime(unix_time().as_secs())).err()?
             }
@@ -190,7 +193,10 @@ impl<'a> PlannedChange<'a> {
 
     fn canary_share(self) -> Option<Problem> {
         let status = self.status().filter(|_| !self.plan.stages.is_empty())?;
-        let blocker = status.traffic_share_blocker()?;
+        let blocker = match self.canary {
+            Some(_) => status.traffic_share_problem()?,
+            None => status.traffic_share_blocker()?,
+        };
         Some(ProblemKind::Canary.blocker(self.hotfix_advice().unwrap_or(blocker)))
     }
 

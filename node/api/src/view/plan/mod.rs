@@ -203,6 +203,15 @@ pub enum PlannedRelease {
     New(ServiceName, Vec<TaskSummary>),
 }
 
+/// Options of one deployment that change its plan.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct PlanOptions {
+    pub allow_downtime: bool,
+    /// Percentage of the users for a canary of this release alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<u8>,
+}
+
 /// Previews a rollout on a group. Changes nothing.
 ///
 /// # Errors
@@ -212,7 +221,7 @@ pub fn plan(
     now: Instant,
     group_name: &GroupName,
     planned: &PlannedRelease,
-    allow_downtime: bool,
+    PlanOptions { allow_downtime, canary }: PlanOptions,
 ) -> Result<RolloutPlan, String> {
     let cluster = local_node.cluster();
     let group = cluster.groups().get(group_name).ok_or_else(|| {
@@ -222,6 +231,13 @@ pub fn plan(
             suggest(Fix::reload_config())
         )
     })?;
+    if canary.is_some() && cluster.level() < Level::EIGHTH {
+        return Err(format!(
+            "--canary needs this version of baton on all servers: {}",
+            suggest(Fix::upgrade())
+        ));
+    }
+    let group = &group.for_next_rollout(canary);
     let group_with_downtime = allow_downtime.then(|| with_downtime_allowed(local_node, now, group));
     let group = group_with_downtime.as_ref().unwrap_or(group);
     let release = match planned {
@@ -321,6 +337,7 @@ pub fn plan(
         group,
         planned,
         release,
+        canary,
         plan: &plan,
     };
     plan.problems = change.problems();
@@ -365,7 +382,7 @@ pub(super) fn planned_stages(group: &Group) -> Vec<PlannedStage> {
         servers: group.stage_quota(stage),
         share_of_users: group.share_of_users(stage),
     };
-    (0..group.policy.stages.len()).map(stage).collect()
+    (0..group.active_policy().stages.len()).map(stage).collect()
 }
 
 /// Returns whether this node's configuration names the group, but the replicated log does not yet

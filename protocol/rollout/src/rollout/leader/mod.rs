@@ -168,7 +168,7 @@ impl<'a> RolloutEvaluation<'a> {
             behind_count,
             self.cluster.cap_rule(self.group, true).ok()?.limit(),
         )?;
-        let policy = &self.group.policy;
+        let policy = self.group.active_policy();
         let soak_count = policy.stages.len().saturating_sub(self.rollout.stage + 1);
         let soak_count =
             if self.rollout.is_rolling_back() { 0 } else { u32::try_from(soak_count).ok()? };
@@ -195,7 +195,7 @@ impl<'a> RolloutEvaluation<'a> {
             return Some(Decision { already_updated: found_on_target, ..self.empty_decision() });
         }
         // A rollout keeps being blue-green, or not, even if the policy changes meanwhile.
-        match self.group.policy.strategy {
+        match self.group.active_policy().strategy {
             _ if self.rollout.switch.is_some() => self.blue_green(progress, &behind),
             RolloutStrategy::Rolling | RolloutStrategy::BlueGreen => {
                 self.rolling(progress, &behind)

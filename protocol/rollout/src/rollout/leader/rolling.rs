@@ -22,7 +22,7 @@ impl RolloutEvaluation<'_> {
         let updated_count = server_count - behind.len();
         let quota = self.group.stage_quota(self.rollout.stage);
         let is_last_stage =
-            behind.is_empty() || self.rollout.stage + 1 >= self.group.policy.stages.len();
+            behind.is_empty() || self.rollout.stage + 1 >= self.group.active_policy().stages.len();
         if updated_count >= quota && self.permits().next().is_none() {
             if !is_last_stage {
                 return self.soak(progress, behind);
