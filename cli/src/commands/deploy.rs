@@ -27,7 +27,7 @@ use crate::terminal::output::show;
 use crate::terminal::signals::before_hangup;
 use crate::transfer::deployment::{self, RelayedDeployment};
 use crate::views::rollout::follow;
-use crate::views::{commits, lost_commit};
+use crate::views::{commits, lost_commit, phases};
 
 /// Roll out a project, a directory, a file, an image or a seeded version, and wait for the end.
 ///
@@ -195,6 +195,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         return deployment::run(globals, laptop, arguments.relayed_deployment(&input, true)).await;
     }
     before_hangup(job::detach)?;
+    phases::start(relay::upload_time());
     let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
     let (group, Arguments { no_wait, timeout, .. }) = (&request.group, arguments);
     if let Input::Release(version) = &input

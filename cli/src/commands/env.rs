@@ -21,6 +21,7 @@ use baton_rollout::settings::edit::check_size;
 use baton_rollout::settings::revision::check_name;
 use baton_rollout::settings::state::VariableScope;
 use baton_service::env_files::dotenv::ParsedVariables;
+use baton_source::project::is_public_variable;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
 use crate::laptop::Laptop;
@@ -106,8 +107,9 @@ pub struct SetOptions {
     #[command(flatten)]
     group: GroupOption,
     /// Give these variables to builds, too. With `--build=only`, the service does not get them, and `--build=false` takes them from builds.
+    /// `--build=public` gives builds only numbers, switches, web addresses without a secret, and names such as NEXT_PUBLIC_*.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_scope)]
-    build: Option<VariableScope>,
+    build: Option<BuildAccess>,
     /// Only name the values that differ. A server that cannot read the current ones names all.
     #[arg(long)]
     dry_run: bool,
@@ -115,13 +117,23 @@ pub struct SetOptions {
     activation: SettingsRolloutOptions,
 }
 
-fn parse_scope(text: &str) -> Result<VariableScope, String> {
-    if text.trim().eq_ignore_ascii_case("only") {
-        return Ok(VariableScope::Builds);
-    }
-    match BoolishValueParser::new().parse_ref(&clap::Command::default(), None, text.as_ref()) {
-        Ok(for_builds) => Ok(if for_builds { VariableScope::Both } else { VariableScope::Service }),
-        Err(_) => Err("write true, false or only".to_owned()),
+/// Value of `--build`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BuildAccess {
+    All(VariableScope),
+    /// Builds get the values that are no secrets.
+    Public,
+}
+
+fn parse_scope(text: &str) -> Result<BuildAccess, String> {
+    let switch =
+        BoolishValueParser::new().parse_ref(&clap::Command::default(), None, text.as_ref());
+    match (text.trim().to_ascii_lowercase().as_str(), switch) {
+        ("public", _) => Ok(BuildAccess::Public),
+        ("only", _) => Ok(BuildAccess::All(VariableScope::Builds)),
+        (_, Ok(true)) => Ok(BuildAccess::All(VariableScope::Both)),
+        (_, Ok(false)) => Ok(BuildAccess::All(VariableScope::Service)),
+        (_, Err(_)) => Err("write true, false, only or public".to_owned()),
     }
 }
 
@@ -150,7 +162,11 @@ impl SetOptions {
         group: &GroupName,
         values: BTreeMap<String, String>,
     ) -> CommandResult {
-        let request = self.request(values, self.build)?;
+        let request = self.request(values, None)?;
+        if !request.for_builds.is_empty() {
+            let names = Vec::from_iter(request.for_builds.iter().map(String::as_str)).join(", ");
+            globals.print_progress(|| format!("for builds, too: {names}"));
+        }
         let exit = self.activation.change(globals, group, request.clone()).await?;
         let group_variables = globals.client().variables(&group).await.unwrap_or_default();
         let build_variables = group_variables
@@ -170,11 +186,20 @@ impl SetOptions {
         Ok(exit)
     }
 
+    /// `scope` applies unless `--build` names another.
     fn request(
         &self,
         values: BTreeMap<String, String>,
         scope: Option<VariableScope>,
     ) -> Result<SettingsRequest, CommandError> {
+        let scope =
+            if let Some(BuildAccess::All(scope)) = self.build { Some(scope) } else { scope };
+        let for_builds = (values.iter())
+            .filter(|(name, value)| {
+                self.build == Some(BuildAccess::Public) && is_public_variable(name, value)
+            })
+            .map(|(name, _)| name.clone())
+            .collect_set();
         let variables =
             values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect_map();
         // The daemon also checks the size, but it would not read a request of several megabytes far
@@ -187,6 +212,7 @@ impl SetOptions {
             variables,
             build,
             build_only,
+            for_builds,
             dry_run: self.dry_run,
             ..Default::default()
         })
@@ -206,12 +232,10 @@ impl SetOptions {
         for (scope, values) in values_by_scope {
             self.activation
                 .deferred()
-                .change(globals, group, self.request(values, self.build.or(Some(scope)))?)
+                .change(globals, group, self.request(values, Some(scope))?)
                 .await?;
         }
-        self.activation
-            .change(globals, group, self.request(last_values, self.build.or(Some(last_scope)))?)
-            .await
+        self.activation.change(globals, group, self.request(last_values, Some(last_scope))?).await
     }
 }
 

@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::shell::{self, CONTEXT_VARIABLE};
@@ -28,6 +29,9 @@ const RELAYED_VARIABLE: &str = "BATON_RELAYED";
 /// Holds the service of the laptop's project, by which the server finds the group.
 const SERVICE_VARIABLE: &str = "BATON_RELAYED_SERVICE";
 
+/// Holds the milliseconds that the laptop has spent on a deployment before it was relayed.
+const UPLOAD_TIME_VARIABLE: &str = "BATON_RELAYED_AFTER_MS";
+
 /// Linux allows no longer argument.
 const URL_BYTES_MAX: u64 = 128 * 1024;
 
@@ -35,6 +39,7 @@ const URL_BYTES_MAX: u64 = 128 * 1024;
 pub struct RelayedCommand {
     args: Vec<OsString>,
     pub upload: Option<ChunkHash>,
+    pub upload_time: Option<Duration>,
     pub service: Option<ServiceName>,
     input: RelayInput,
 }
@@ -58,6 +63,7 @@ impl RelayedCommand {
         Self {
             args: args.into_iter().map(Into::into).collect(),
             upload: None,
+            upload_time: None,
             service: project_service(),
             input: RelayInput::Empty,
         }
@@ -108,8 +114,10 @@ impl RelayedCommand {
     /// Returns the quoted command line for the server's shell, with its environment variables.
     pub fn shell_command(&self) -> String {
         let args = String::from_iter(self.args.iter().map(|it| format!(" {}", quote_os_str(it))));
+        let time = self.upload_time.map(|it| format!("{UPLOAD_TIME_VARIABLE}={} ", it.as_millis()));
+        let time = time.unwrap_or_default();
         format!(
-            "env {CONTEXT_VARIABLE}={} {SERVICE_VARIABLE}={} {RELAYED_VARIABLE}={} baton{args}",
+            "env {time}{CONTEXT_VARIABLE}={} {SERVICE_VARIABLE}={} {RELAYED_VARIABLE}={} baton{args}",
             shell_quote(&serde_json::to_string(shell::context()).unwrap_or_default()),
             shell_quote(self.service.as_ref().map_or("", ServiceName::as_str)),
             self.upload.map(|it| it.to_string()).unwrap_or_default()
@@ -152,7 +160,7 @@ impl RelayedCommand {
 }
 
 /// Maximum time until this process notices a signal.
-const SIGNAL_DELAY_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Forwards the output of a remote command, and waits for it to exit. A signal kills `ssh`, and the
 /// closed connection then stops the remote command.
@@ -198,6 +206,11 @@ fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
 /// Returns the id of the upload that holds this command's files, if a laptop has sent any.
 pub fn upload_id() -> Option<ChunkHash> {
     std::env::var(RELAYED_VARIABLE).ok()?.parse().ok()
+}
+
+/// Returns how long the laptop has taken to send this command's files.
+pub fn upload_time() -> Option<Duration> {
+    std::env::var(UPLOAD_TIME_VARIABLE).ok()?.parse().ok().map(Duration::from_millis)
 }
 
 /// Returns the source that a command names, or the whole URL that [`RelayedCommand::for_download`] has sent.

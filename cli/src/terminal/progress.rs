@@ -10,7 +10,8 @@ use crate::terminal::output::OutputFormat;
 pub fn bar(format: OutputFormat) -> Option<ProgressBar> {
     let is_interactive = format == OutputFormat::Text && std::io::stderr().is_terminal();
     is_interactive.then(|| {
-        let style = ProgressStyle::with_template("{bar:32} {pos}/{len} {elapsed} {wide_msg}");
+        // A long message wraps. Its end is often the part that matters.
+        let style = ProgressStyle::with_template("{bar:20} {pos}/{len} {elapsed} {msg}");
         ProgressBar::new(1).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     })
 }

@@ -39,6 +39,7 @@ pub async fn run(
     deployment: RelayedDeployment<'_>,
 ) -> CommandResult {
     let RelayedDeployment { input, group, service, version, is_deployment: is_real } = deployment;
+    let started_at = std::time::Instant::now();
     let Input::Files(files) = input else {
         let server = laptop.connect()?;
         let exit = RelayedCommand::from_command_line()?.run(&server).await?;
@@ -81,7 +82,7 @@ pub async fn run(
     }
     let other_servers = laptop.other_publishers(globals, &server);
     let mut relay = upload(globals, &mut server, other_servers, source)?;
-    relay.service.clone_from(&service);
+    (relay.service, relay.upload_time) = (service.clone(), Some(started_at.elapsed()));
     let upload_to_build = relay.upload.filter(|_| will_build);
     let status = relay.status(&server).await?;
     // The server cannot tell an interrupted `ssh` from a lost connection, so the build must be

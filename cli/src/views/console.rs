@@ -36,6 +36,10 @@ impl Console for TerminalConsole {
     fn rollout_reporter(&self) -> Box<dyn RolloutReporter> {
         Box::new(RolloutPrinter::new(self.0))
     }
+
+    fn enter_phase(&self, phase: baton_api::view::DeployPhase) {
+        super::phases::enter(phase);
+    }
 }
 
 struct Bar(ProgressBar);

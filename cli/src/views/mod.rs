@@ -9,9 +9,11 @@ pub mod fixtures;
 pub mod groups;
 pub mod leftover_data;
 pub mod lost_commit;
+pub mod phases;
 pub mod rollout;
 mod start_failure;
 pub mod transfer;
+mod waits;
 
 use baton_api::view::{AuditView, GateView, PastRolloutView, first_line, format_local_time};
 use baton_release::origin::Origin;

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use baton_api::context::{ClientContext, ProgressTimer, RolloutReporter};
+use baton_api::context::{ClientContext, RolloutReporter};
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::Accepted;
 use baton_api::shell::suggest;
 use baton_api::view::{
-    GateState, GateView, RolloutNode, RolloutState, RolloutTaskState, RolloutView, first_line,
-    format_bytes, format_duration,
+    DeployPhase, GateState, GateView, RolloutNode, RolloutState, RolloutTaskState, RolloutView,
+    first_line, format_bytes, format_duration,
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
@@ -28,15 +28,15 @@ use crate::terminal::output::{
 use crate::terminal::progress::bar;
 use crate::views::batches::BatchReporter;
 use crate::views::causes::DelayCauses;
-use crate::views::format_gate;
+use crate::views::waits::{RolloutWait, WaitReporter};
+use crate::views::{format_gate, phases};
 use baton_api::shell;
 
 /// Minimum interval between two lines about traffic.
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15);
 
-/// After this long without output, a plain-text log gets a line that says what the rollout waits
-/// for. Updating one batch of servers usually takes less.
-const IDLE_REPORT_DELAY: Duration = Duration::from_secs(30);
+/// Like `TRAFFIC_INTERVAL`, while no request fails.
+const QUIET_TRAFFIC_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Most obstacles clear by themselves, as on a slow machine. Only a command that gives up says "blocked".
 const WAITS: &str = "waits";
@@ -60,9 +60,7 @@ pub struct RolloutPrinter {
     causes: DelayCauses,
     batches: BatchReporter,
     has_printed_drain_wait: bool,
-    /// When a line last reported something new.
-    last_output_at: Instant,
-    progress_timer: ProgressTimer,
+    waits: WaitReporter,
     /// When the reason why the error guard waits was last printed.
     suspicion_printed_at: Option<Instant>,
 }
@@ -81,8 +79,7 @@ impl RolloutPrinter {
             causes: DelayCauses::default(),
             batches: BatchReporter::default(),
             has_printed_drain_wait: false,
-            last_output_at: Instant::now(),
-            progress_timer: ProgressTimer::new(Instant::now()),
+            waits: WaitReporter::new(Instant::now()),
             suspicion_printed_at: None,
         }
     }
@@ -105,7 +102,7 @@ impl RolloutPrinter {
         let pause = if has_trouble || self.format.progress() == OutputFormat::Json {
             TRAFFIC_INTERVAL
         } else {
-            IDLE_REPORT_DELAY * 4
+            QUIET_TRAFFIC_INTERVAL
         };
         if view.over || self.traffic_printed_at.elapsed() < pause {
             return Vec::new();
@@ -200,6 +197,10 @@ impl RolloutPrinter {
 
 impl RolloutReporter for RolloutPrinter {
     fn update(&mut self, view: &RolloutView) {
+        let wait = RolloutWait::new(view);
+        if !view.over {
+            phases::enter(wait.phase);
+        }
         let warnings = [
             self.new_notes(view),
             self.new_warnings(view),
@@ -211,7 +212,11 @@ impl RolloutReporter for RolloutPrinter {
             warnings.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
             bar.set_position((view.arrived + view.prepared) as u64);
-            bar.set_message(single_line(&headline(view)).into_owned());
+            bar.set_message(format!(
+                "{}\n{}",
+                headline(view, wait.phase),
+                single_line(&shell::adapt(&wait.line(), &view.fixes))
+            ));
         } else {
             let is_text = self.format.progress() == OutputFormat::Text;
             let events_of = |view: &RolloutView| {
@@ -233,18 +238,11 @@ impl RolloutReporter for RolloutPrinter {
                 new_lines.splice(insert_index..insert_index, self.batches.next_line(view));
                 new_lines.extend(self.first_drain_wait(view));
             }
-            match pending_work(view).filter(|_| new_lines.is_empty() && is_text) {
-                Some(_) if self.last_output_at.elapsed() < IDLE_REPORT_DELAY => {}
-                Some(step) => {
-                    new_lines.extend(self.progress_timer.poll_line(Instant::now(), &step))
-                }
-                None => {
-                    (self.progress_timer, self.last_output_at) =
-                        (ProgressTimer::new(Instant::now()), Instant::now())
-                }
+            let mut lines = [staged, warnings, self.new_gate_results(view), new_lines].concat();
+            if is_text {
+                lines.extend(self.waits.next_line(Instant::now(), view, &lines));
             }
-            let side_events = [staged, warnings, self.new_gate_results(view)].concat();
-            for event in side_events.into_iter().chain(new_lines) {
+            for event in lines {
                 match self.format.progress() {
                     OutputFormat::Text => self.format.print_progress(&event),
                     OutputFormat::Json => print_line(&json!({"event": event}).to_string()),
@@ -258,11 +256,13 @@ impl RolloutReporter for RolloutPrinter {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }
+        let view = &RolloutView { phases: phases::times(), ..view.clone() };
         let is_done = view.phase == RolloutState::Done;
         // Beside JSON, whoever reads the result reports a failure.
         if self.format == OutputFormat::Text
             || (is_done && self.format.progress() == OutputFormat::Text)
         {
+            phases::describe(&view.phases).inspect(|line| self.format.print_progress(line));
             if let Some(transfer) = view.transfer.filter(|_| is_done) {
                 // With its list of files, a release may take more than its own size.
                 let total = (transfer.bytes_sent < transfer.bytes_total)
@@ -278,57 +278,11 @@ impl RolloutReporter for RolloutPrinter {
     }
 }
 
-fn headline(view: &RolloutView) -> String {
-    let updating_nodes: Vec<_> =
-        view.nodes.iter().filter(|node| node.permit.is_some()).map(format_node).collect();
-    let reason = view
-        .reason
-        .as_ref()
-        .map(|reason| format!(": {}", shell::adapt(first_line(reason), &view.fixes)));
-    let reason = reason.unwrap_or_default();
-    let task = view.tasks.iter().find_map(|task| Some((task, task.node.as_ref()?)));
-    let task = task.map(|(task, node)| format!(", task {} on {node}", task.name));
-    let task = task.unwrap_or_default();
-    let stage = stage(view);
-    let gates: String =
-        view.gates.iter().map(|gate| format!(", gate {} {}", gate.name, gate.state)).collect();
-    let spread = view.spread.map(|spread| format!(", {spread}")).unwrap_or_default();
-    let time_left = view
-        .seconds_left
-        .map(|left| format!(", about {} left", format_duration(left)))
-        .unwrap_or_default();
-    let watch = view
-        .watch_left_seconds
-        .map(|left| format!(", watches for {}", format_duration(left)))
-        .unwrap_or_default();
-    format!(
-        "{}{stage}{time_left}{watch}{reason}{spread}{task}{gates} {}",
-        if view.phase == RolloutState::Blocked { WAITS.to_owned() } else { view.phase.to_string() },
-        updating_nodes.join(", ")
-    )
-}
-
-/// Describes the work that a rollout waits for. Returns `None` for a blocked or paused rollout,
-/// whose reason is already printed.
-fn pending_work(view: &RolloutView) -> Option<String> {
-    let task = view.tasks.iter().find_map(|candidate| {
-        Some(format!("task {} on {}", candidate.name, candidate.node.as_ref()?))
-    });
-    let permit_holders = Vec::from_iter(
-        view.nodes.iter().filter(|it| it.permit.is_some()).map(|it| it.name.as_str()),
-    );
-    let batch =
-        (!permit_holders.is_empty()).then(|| format!("the turn of {}", permit_holders.join(", ")));
-    let soak = view
-        .soak_left_seconds
-        .map(|seconds| format!("the soak, with {} left", format_duration(seconds)));
-    let watch = view
-        .watch_left_seconds
-        .map(|seconds| format!("the watch, with {} left", format_duration(seconds)));
-    let step = task.or(batch).or(soak).or(watch).or(view.spread.map(|it| it.to_string()));
-    let is_running =
-        !view.over && !matches!(view.phase, RolloutState::Blocked | RolloutState::Paused);
-    is_running.then(|| step.unwrap_or_else(|| "waiting for the servers".to_owned()))
+/// Returns the words beside the progress bar.
+fn headline(view: &RolloutView, phase: DeployPhase) -> String {
+    let direction = if view.back { "rolling back, " } else { "" };
+    let time_left = view.seconds_left.map(|it| format!(", about {} left", format_duration(it)));
+    format!("{direction}{phase}{}{}", stage(view), time_left.unwrap_or_default())
 }
 
 /// Describes the traffic of each version in one line, if there were any requests or restarts.
@@ -345,13 +299,6 @@ pub fn traffic(view: &RolloutView) -> Option<String> {
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
 pub fn stage(view: &RolloutView) -> String {
     view.describe_stage().map(|message| format!(", {message}")).unwrap_or_default()
-}
-
-fn format_node(node: &RolloutNode) -> String {
-    match &node.condition {
-        Some(condition) => format!("{} {}", node.name, first_line(condition)),
-        None => node.name.clone(),
-    }
 }
 
 /// Returns one line for each fact about the current state. The caller skips those that it has
@@ -599,6 +546,7 @@ mod tests {
             standing: MemberState::Counted,
             version: None,
             condition: None,
+            activity: None,
             staged,
             fetched,
             permit: None,

@@ -58,6 +58,7 @@ fn submit_secret(
 ) {
     let variables = [(VARIABLE_NAME.to_owned(), Some(Secret(value)))].into();
     let edit = SettingsEdit {
+        for_builds: Default::default(),
         group: group(),
         vars: BTreeMap::new(),
         variables,

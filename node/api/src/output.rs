@@ -43,3 +43,8 @@ pub struct OutputLine {
     /// Text, which may have line breaks.
     pub text: String,
 }
+
+/// Returns the unit under which the journal has nginx's errors and the failed requests of a group.
+pub fn nginx_log_unit(group: &baton_base::id::GroupName) -> String {
+    format!("baton-nginx-errors@{group}.service")
+}

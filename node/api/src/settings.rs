@@ -69,6 +69,9 @@ pub struct SettingsRequest {
     /// Whether only builds get these variables, and the service does not.
     #[serde(default)]
     pub build_only: bool,
+    /// Names among these variables that builds get, too, whatever holds for the others.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub for_builds: BTreeSet<String>,
     /// Whether the change waits for the next deployment or restart.
     #[serde(default)]
     pub no_restart: bool,

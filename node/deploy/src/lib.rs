@@ -54,6 +54,7 @@ use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
 use baton_api::problem::{self, ProblemKind};
 use baton_api::request::{Accepted, DeployRequest, RestartRequest, RolloutQuery};
+use baton_api::view::DeployPhase;
 use baton_release::origin::Origin;
 use baton_service::adopted::changes;
 use baton_source::{ReleaseSource, artifact, ci, definition, monorepo};
@@ -149,6 +150,7 @@ pub async fn deploy(
         return deploy_now(context, input, options).await;
     }
     let mut place = QueuePlace::join(&context.client, &options.group)?;
+    context.console.enter_phase(DeployPhase::Queue);
     let result = match place.await_turn(context, timeout).await {
         Ok(time_left) => {
             let options = DeployOptions { queue_timeout: Some(time_left), ..options.clone() };
@@ -180,6 +182,7 @@ async fn deploy_now(
     input: &Input,
     options: &DeployOptions,
 ) -> Result<Accepted, CommandError> {
+    context.console.enter_phase(DeployPhase::Pack);
     let preflight = DeployPreflight::run(context, options).await?;
     let (source, upload) = match input {
         Input::Release(name) => {
@@ -224,9 +227,11 @@ async fn deploy_now(
     }
     let release = match context.client.remote() {
         Some(server) if monorepo::may_build(&source) => {
+            context.console.enter_phase(DeployPhase::Upload);
             return job::deploy_from_outside(context, server.signer(), options, source).await;
         }
         Some(server) => {
+            context.console.enter_phase(DeployPhase::Upload);
             remote::sign_and_upload(context, server, options, &source, &preflight).await?
         }
         None => {
@@ -284,6 +289,7 @@ async fn plan_and_submit(
     options: &DeployOptions,
     release: &SelectedRelease,
 ) -> Result<Accepted, CommandError> {
+    context.console.enter_phase(DeployPhase::Pack);
     let (group, direction) = (&options.group, options.direction);
     let mut plan =
         plan::for_request(context, options, Some(&release.id)).await?.for_release(release.traits);

@@ -46,6 +46,10 @@ pub const NOT_ASSIGNED: &str = "has named it as a balancer of";
 /// text.
 #[derive(Debug)]
 pub struct ParsedStep<'a> {
+    /// The step without its details, which change while it lasts.
+    pub activity: &'a str,
+    /// Whether the step drains or stops the instance that is replaced.
+    pub ends_old_instance: bool,
     /// Whether the service only needs more time to become ready.
     pub is_starting: bool,
     /// Whether its drain has waited for open connections for a while.
@@ -62,7 +66,12 @@ pub fn parse_step(text: &str) -> ParsedStep<'_> {
     let left_open = text.rsplit_once("; ").and_then(|(_, suffix)| {
         suffix.split(' ').next()?.parse().ok().filter(|count| suffix == describe_left_open(*count))
     });
+    let name = text.split(['(', ';', ':', ',']).next().unwrap_or(text).trim_end();
     ParsedStep {
+        activity: if name == PROBING { STARTING } else { name },
+        ends_old_instance: ["draining", "stopping", "retiring"]
+            .iter()
+            .any(|it| name.starts_with(it)),
         is_starting: text.starts_with(STARTING) || text.starts_with(SWITCHING),
         awaits_connections: text.contains(WAITS_FOR_CONNECTIONS),
         cause: cause.and_then(|(_, rest)| Some(rest.rsplit_once(')')?.0)),

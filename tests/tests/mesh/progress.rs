@@ -20,8 +20,7 @@ fn slow_task_is_reported_and_second_deploy_suggests_waiting() {
     let mut deploy = mesh.command(0, &["deploy", &source, "-g", "web", "--version", "v2"]);
     let mut first = deploy.stdout(File::create(&output).unwrap()).spawn().unwrap();
     wait("a line about the task", || {
-        let names_it =
-            |line: &str| line.starts_with("task migrate on n") && line.ends_with(" s so far");
+        let names_it = |line: &str| line.starts_with("task migrate runs on n");
         fs::read_to_string(&output).unwrap().lines().any(names_it).then_some(())
     });
 
@@ -32,6 +31,23 @@ fn slow_task_is_reported_and_second_deploy_suggests_waiting() {
     fs::write(end, "").unwrap();
     assert!(first.wait().unwrap().success());
     mesh.assert_version("v2");
+}
+
+#[test]
+fn deployment_says_that_it_proves_a_server_and_where_its_time_went() {
+    let mesh = TestMesh::start(2, "1");
+    mesh.deploy("v1");
+    mesh.cli(0, &["group", "set", "web", "--min-healthy", "6s"]).assert_code(0);
+    let arguments = ["deploy", &mesh.release("v2", ""), "-g", "web", "-o", "json"];
+    let output =
+        baton_tests::binaries::run(mesh.command(0, &arguments).env("BATON_PROGRESS", "text"));
+    let output = output.assert_code(0);
+    assert!(output.stderr.contains(" is ready; proving it for 6 s (--min-healthy)"), "{output:?}");
+    let rollout: Value = serde_json::from_str(output.stdout.lines().last().unwrap()).unwrap();
+    let phases = rollout["phases"].as_array().unwrap();
+    assert!(phases.iter().any(|time| time["phase"] == "min-healthy"), "{rollout}");
+    let total: f64 = phases.iter().map(|time| time["seconds"].as_f64().unwrap()).sum();
+    assert!(output.stderr.contains(&format!("took {total:.1} s: ")), "{output:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::view::RolloutView;
+use crate::view::{DeployPhase, RolloutView};
 
 /// Where a command prints its output and prompts the user.
 pub trait Console: Send + Sync {
@@ -23,6 +23,9 @@ pub trait Console: Send + Sync {
     fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>>;
 
     fn rollout_reporter(&self) -> Box<dyn RolloutReporter>;
+
+    /// Counts the time from now on toward `phase`.
+    fn enter_phase(&self, _phase: DeployPhase) {}
 }
 
 pub trait ProgressIndicator: Send + Sync {

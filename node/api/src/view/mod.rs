@@ -26,6 +26,7 @@ mod notice;
 mod overview;
 mod permit;
 mod plan;
+mod progress;
 mod release;
 mod roles;
 mod rollout;
@@ -38,5 +39,6 @@ pub use {
     action::*, audit::*, balancer::*, balancer_types::*, blocker::*, credential::*, deployers::*,
     directory::*, distribution::*, format::*, frontend::*, group::*, history::*, job::*,
     join_token::*, level::*, maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*,
-    release::*, roles::*, rollout::*, server_data::*, site::*, suspension::*, traffic::*,
+    progress::*, release::*, roles::*, rollout::*, server_data::*, site::*, suspension::*,
+    traffic::*,
 };

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::action::{RolloutAction, available_actions};
 use super::distribution::{DistributionProgress, distribution_progress};
 use super::plan::{PlannedStage, planned_stages};
+use super::progress::{PhaseTime, ServerActivity};
 use super::release::RolloutTransfer;
 use super::site::SiteView;
 use super::traffic::{self, ErrorGuardView, RolloutTraffic};
@@ -140,6 +141,9 @@ pub struct RolloutView {
     pub actions: Vec<RolloutAction>,
     /// Front page through each balancer. Only a command that has waited for the end fills this in.
     pub sites: Vec<SiteView>,
+    /// Time of each phase. Only `baton deploy` fills this in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub phases: Vec<PhaseTime>,
     /// State of each member.
     pub nodes: Vec<RolloutNode>,
 }
@@ -275,6 +279,8 @@ pub struct RolloutNode {
     pub version: Option<String>,
     /// Condition of the service; known to the leader alone.
     pub condition: Option<String>,
+    /// What the node does while it has a permit, or installs its first release; known to the leader alone.
+    pub activity: Option<ServerActivity>,
     /// Whether the node has staged the rollout's release; known to the leader alone.
     pub staged: Option<bool>,
     /// Share of the release that the node has fetched so far, in thousandths; known to the leader alone.
@@ -463,7 +469,14 @@ pub fn rollout(
     let nodes = group.members.iter().map(|(node, member)| {
         let report = reports.and_then(|reports| reports.fresh_report(now, cluster, *node));
         let service = report.and_then(|report| report.services.get(group_name));
+        let is_moving =
+            member.state == MemberState::New || cluster.permit_in(group_name, *node).is_some();
+        let target = rollout.target().filter(|_| is_moving && !rollout.phase.is_over());
+        let moving_service = service.zip(target);
         RolloutNode {
+            activity: moving_service.map(|(service, target)| {
+                ServerActivity::new(service, target, cluster.min_healthy(group))
+            }),
             name: cluster.node_name(*node),
             standing: member.state,
             version: served_version(cluster, member, service),
@@ -491,16 +504,10 @@ pub fn rollout(
                 .filter(|(rollout_id, _)| *rollout_id == rollout.id)
                 .unwrap_or_default()
                 .1,
-            cause: service
-                .filter(|_| {
-                    member.state == MemberState::New
-                        || cluster.permit_in(group_name, *node).is_some()
-                })
-                .and_then(|service| {
-                    let target = rollout.target().filter(|_| !rollout.phase.is_over())?;
-                    let spare_cause = service.spare_on(target).and_then(ServiceCondition::cause);
-                    Some(spare_cause.or_else(|| service.condition_on(target)?.cause())?.to_owned())
-                }),
+            cause: moving_service.and_then(|(service, target)| {
+                let spare_cause = service.spare_on(target).and_then(ServiceCondition::cause);
+                Some(spare_cause.or_else(|| service.condition_on(target)?.cause())?.to_owned())
+            }),
             start_failure: service
                 .and_then(|service| service.start_failure.clone())
                 .filter(|it| {
@@ -636,6 +643,7 @@ pub fn rollout_summary(
         rolls_back_from: group.rolls_back_from(rollout).map(|left| cluster.version_of(left)),
         actions: Vec::new(),
         sites: Vec::new(),
+        phases: Vec::new(),
         nodes: Vec::new(),
     };
     view.actions = available_actions(

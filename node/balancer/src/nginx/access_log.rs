@@ -13,6 +13,7 @@ use baton_guard::request_counts::{Details, RequestCount};
 use baton_guard::routes::counts::{self, RequestOutcome};
 use rustix::fs::{Mode, OFlags};
 
+use super::journal::LINES_MAX;
 use super::site_template::OTHER_RELEASE_PREFIX;
 
 /// Size at which the file is truncated. Lines that arrive in that instant are not counted.
@@ -30,6 +31,9 @@ const HUNG_THRESHOLD_SECONDS: f64 = 1.0;
 pub(super) struct FinishedRequests {
     pub(super) count: RequestCount,
     pub(super) routes: BTreeMap<(String, RequestOutcome), u32>,
+    /// The first few requests with a status from 500 on, or that hung: `POST /orders 500`.
+    pub(super) failures: Vec<String>,
+    pub(super) failure_count: usize,
 }
 
 #[derive(Debug, Default)]
@@ -176,6 +180,15 @@ pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, F
                 Err(_) if has_waited() => RequestOutcome::Hung,
                 Err(_) => continue,
             };
+            let failure = match outcome {
+                RequestOutcome::Error(500..) => Some(status),
+                RequestOutcome::Hung => Some("without a response"),
+                _ => None,
+            };
+            finished.failure_count += usize::from(failure.is_some());
+            if let Some(failure) = failure.filter(|_| finished.failures.len() < LINES_MAX) {
+                finished.failures.push(format!("{request} {failure}"));
+            }
             *finished.routes.entry((counts::normalize(request), outcome)).or_default() += 1;
         }
     }

@@ -25,6 +25,7 @@ use super::access_log::AccessLogReader;
 use super::binary::{self, NginxBinary};
 use super::cookie::{Binding, CookieNeed};
 use super::files::{GroupFiles, GroupPaths, UpstreamServers, first_agent_address, parse_servers};
+use super::journal::JournalWriter;
 use super::layout::GroupLayout;
 use super::lint::ConfigLinter;
 use super::probe::UpstreamStates;
@@ -63,6 +64,7 @@ pub(super) struct NginxGroup {
     snippets: CustomDirectives,
     pub(super) warnings: Vec<BalancerConfigWarning>,
     log: AccessLogReader,
+    failures: JournalWriter,
     routes: RouteTable<()>,
     requests: Option<BTreeMap<ServerName, ServerRequests>>,
 }
@@ -106,6 +108,7 @@ impl NginxGroup {
             snippets: CustomDirectives::default(),
             warnings: Vec::new(),
             log: AccessLogReader::default(),
+            failures: JournalWriter::new(name, "failed requests"),
             routes: RouteTable::default(),
             requests: None,
         }
@@ -175,6 +178,14 @@ impl NginxGroup {
         };
         let (mut previous_requests, now) =
             (self.requests.take().unwrap_or_default(), Instant::now());
+        let (mut lines, mut count) = (Vec::new(), 0);
+        for (at, finished) in &finished_by_address {
+            let name = self.loaded_servers.iter().find(|(_, (address, _))| address == at);
+            let server = name.map_or_else(|| at.to_string(), |(name, _)| name.name.to_string());
+            lines.extend(finished.failures.iter().map(|it| format!("failed on {server}: {it}")));
+            count += finished.failure_count;
+        }
+        self.failures.write(now, lines, count);
         let server_count = finished_by_address.len();
         let updated_requests = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
             let (mut requests, just_finished) = (

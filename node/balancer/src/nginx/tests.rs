@@ -326,7 +326,9 @@ fn long_stream_is_not_slow_and_304_is_not_a_redirect() {
         &String::from_iter(lines.map(|it| format!("10.0.0.1:80|{it}\n"))),
         "x",
     );
-    let access_log::FinishedRequests { count, routes } = counts.pop_first().unwrap().1;
+    let access_log::FinishedRequests { count, routes, failures, .. } =
+        counts.pop_first().unwrap().1;
+    assert_eq!(failures, ["POST /a|b 500", "GET /item/7 without a response"]);
     assert_eq!(
         (count.details.slow, count.details.redirected, count.typical_milliseconds()),
         (1, 1, Some(101))

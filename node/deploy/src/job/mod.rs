@@ -158,6 +158,7 @@ struct JobOutputPrinter<'a> {
 
 impl<'a> JobOutputPrinter<'a> {
     fn new(context: &'a ClientContext, submit_response: SubmitResponse) -> Self {
+        context.console.enter_phase(baton_api::view::DeployPhase::Build);
         if submit_response.is_repeated {
             context.print_progress(|| {
                 "an earlier command has begun this build, and this one watches it".to_owned()

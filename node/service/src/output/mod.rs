@@ -12,7 +12,7 @@ use super::kind::{InitSystem, ServiceKind, StartMethod};
 use super::launch::state_dir;
 use super::supervisor::shim_workers;
 use super::systemd::task;
-use baton_api::output::{OutputLine, OutputPage, OutputQuery};
+use baton_api::output::{OutputLine, OutputPage, OutputQuery, nginx_log_unit};
 use baton_api::text::strip_ansi_codes;
 use baton_host::config::{Config, GroupConfig};
 
@@ -102,11 +102,6 @@ pub fn label(line: &OutputLine) -> String {
 /// Returns the unit under which the journal has the output of a group's builds.
 pub fn build_log_unit(group: &GroupName) -> String {
     format!("baton-build-output@{group}.service")
-}
-
-/// Returns the unit under which the journal has nginx's errors for a group.
-pub fn nginx_log_unit(group: &GroupName) -> String {
-    format!("baton-nginx-errors@{group}.service")
 }
 
 fn units(group: &GroupName, settings: Option<&GroupConfig>) -> Vec<String> {

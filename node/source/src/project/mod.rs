@@ -26,6 +26,7 @@ mod notes;
 mod overrides;
 mod placeholders;
 mod proposal;
+mod public_variables;
 mod requirements;
 pub mod setup;
 #[cfg(test)]
@@ -51,6 +52,7 @@ use detection::FrameworkDetector;
 use dockerfile_candidates::{DockerfileCandidate, Suitability};
 pub(crate) use files::Project;
 pub use proposal::ServiceProposal;
+pub use public_variables::is_public_variable;
 pub(crate) use versions::satisfies_range;
 use web_command::WebCommand;
 

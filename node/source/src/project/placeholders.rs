@@ -7,12 +7,21 @@ use baton_spec::runtime::RuntimeTool;
 use super::declarations::{example_variables, is_secret_name};
 use super::files::Project;
 use super::proposal::ServiceProposal;
+use super::public_variables::{has_public_name, is_setting};
+
+/// Words in the name of an address, each with the scheme that its clients demand.
+const URL_SCHEMES: [(&str, &str); 4] =
+    [("REDIS", "redis"), ("MONGO", "mongodb"), ("AMQP", "amqp"), ("SMTP", "smtp")];
 
 impl ServiceProposal {
-    pub(super) fn add_placeholders(&mut self, project: &Project) {
-        // Django's command has values of its own. Compilers such as sqlx would connect to the address.
+    /// Django's command has values of its own. Compilers such as sqlx would connect to a placeholder.
+    pub(super) fn has_javascript_build(&self) -> bool {
         let runtime = &self.merged.runtime;
-        if !runtime.contains(&RuntimeTool::Node) || runtime.contains(&RuntimeTool::Python) {
+        runtime.contains(&RuntimeTool::Node) && !runtime.contains(&RuntimeTool::Python)
+    }
+
+    pub(super) fn add_placeholders(&mut self, project: &Project) {
+        if !self.has_javascript_build() {
             return;
         }
         let examples = example_variables(project);
@@ -27,6 +36,8 @@ impl ServiceProposal {
                 Some((_, DatabaseAddress::File(Some(_))))
             );
             match scheme {
+                // A random text is no valid number or switch, and a public value ends up in the files.
+                _ if has_public_name(name) || is_setting(name, example) => None,
                 Some("file") => Some(format!("{name}=file:/tmp/")),
                 Some(scheme) if is_file => Some(format!("{name}={scheme}:////tmp/")),
                 None if is_file => Some(format!("{name}=/tmp/")),
@@ -34,7 +45,11 @@ impl ServiceProposal {
                 _ if name.ends_with("_URL") && is_address_name(name) => {
                     Some(format!("{name}=postgres://"))
                 }
-                // A random text is no valid number or switch, and an empty example may mean that it is optional.
+                _ if ["_URL", "_URI"].iter().any(|end| format!("_{name}").ends_with(end)) => {
+                    let service = URL_SCHEMES.iter().find(|(word, _)| name.contains(word));
+                    Some(format!("{name}={}://", service.map_or("https", |(_, scheme)| scheme)))
+                }
+                // An empty example may mean that the variable is optional.
                 _ => is_secret_name(name).then(|| name.clone()),
             }
         };

@@ -210,7 +210,11 @@ impl ServiceProposal {
         let is_static = self.is_static();
         let import = format!(
             "{baton} env import -g {group}{} <{VARIABLES_FILE}",
-            if is_static { " --build" } else { "" }
+            match is_static {
+                true => " --build",
+                false if self.has_javascript_build() => " --build=public",
+                false => "",
+            }
         );
         if directory.join(VARIABLES_FILE).metadata().is_ok_and(|file| file.len() > 0) {
             setup.commands.push(import);

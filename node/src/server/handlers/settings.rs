@@ -144,6 +144,7 @@ async fn submit_change(
         variables,
         build,
         build_only,
+        for_builds,
         no_restart,
         no_error_guard,
         undo,
@@ -165,7 +166,15 @@ async fn submit_change(
         (false, true) => SettingsActivation::Unguarded,
         (false, false) => SettingsActivation::Now,
     };
-    let edit = SettingsEdit { group: group.clone(), vars, variables, scope, activation, person };
+    let edit = SettingsEdit {
+        group: group.clone(),
+        vars,
+        variables,
+        scope,
+        for_builds,
+        activation,
+        person,
+    };
     let key = SecretKey::from_seed(keys::random_seed().map_err(ApiError::busy)?);
     // Seals the change: encrypts its values for the log. Yields `None` if nothing would change.
     let encryption = inspect(node, move |node_state, _| {

@@ -26,6 +26,8 @@ pub struct SettingsEdit {
     pub variables: BTreeMap<String, Option<Secret>>,
     /// Who gets the new variables. With `None`, each variable keeps its scope.
     pub scope: Option<VariableScope>,
+    /// New variables that builds get in any case.
+    pub for_builds: BTreeSet<String>,
     /// When the services get the change.
     pub activation: SettingsActivation,
     /// Admin who submits the change.
@@ -91,6 +93,7 @@ impl ClusterState {
                 new_value.is_none()
                     || values.get(name) != new_value.as_ref()
                     || edit.scope.is_some_and(|it| it != old_scope)
+                    || (old_scope == VariableScope::Service && edit.for_builds.contains(name))
             }
             None => new_value.is_some(),
         });
@@ -112,7 +115,10 @@ impl ClusterState {
             || CommandRejection::Untrusted("nothing can be encrypted to this key".to_owned());
         let (mut variables, mut build_only) = (BTreeMap::new(), BTreeSet::new());
         for (name, value) in &edit.variables {
-            let scope = edit.scope.or(settings.variable_scope(name)).unwrap_or_default();
+            let scope = match edit.scope.or(settings.variable_scope(name)).unwrap_or_default() {
+                VariableScope::Service if edit.for_builds.contains(name) => VariableScope::Both,
+                scope => scope,
+            };
             let sealed_value = value
                 .as_ref()
                 .map(|secret| vault.seal(key, name, secret).ok_or_else(unusable_key_error))

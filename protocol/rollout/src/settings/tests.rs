@@ -55,6 +55,7 @@ impl TestCluster {
         let variables = [("KEY".to_owned(), Some(Secret(value.to_owned())))].into();
         let (group, person) = (self.group.clone(), String::new());
         let edit = SettingsEdit {
+            for_builds: Default::default(),
             group,
             vars: BTreeMap::new(),
             variables,

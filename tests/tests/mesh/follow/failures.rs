@@ -63,6 +63,23 @@ fn history(mesh: &TestMesh) -> Vec<String> {
 }
 
 #[test]
+fn deployment_gets_its_status_after_a_restart_of_the_follower() {
+    let mesh = TestMesh::start(1, "1");
+    let hosted = HostedRepository::new(&mesh);
+    let follower = hosted.follow(&mesh, 0);
+    hosted.sources.push("1", "");
+    wait("the first result", || (hosted.api.ended_deployments() == 1).then_some(()));
+    mesh.cli(0, &["group", "set", "web", "--watch", "1h"]).assert_code(0);
+    hosted.sources.push("2", "");
+    wait("the second deployment", || (hosted.api.deployments() == 2).then_some(()));
+    drop(follower);
+    let _follower = hosted.follow(&mesh, 0);
+    wait("the watch", || (mesh.cli(0, &["rollout", "promote"]).code == 0).then_some(()));
+    wait("the second result", || (hosted.api.ended_deployments() == 2).then_some(()));
+    assert_eq!(hosted.api.deployments(), 2);
+}
+
+#[test]
 fn expired_token_is_reported_and_a_new_one_needs_no_restart() {
     let mesh = TestMesh::start(1, "1");
     let hosted = HostedRepository::new(&mesh);

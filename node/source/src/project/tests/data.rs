@@ -233,7 +233,8 @@ fn javascript_build_gets_placeholders_and_prepares_after_the_installation() {
         ("package-lock.json", "{}"),
         (
             ".env.example",
-            "DATABASE_URL=file:a.db\nDB_PATH=b.db\nAUTH_SECRET=\nWORKERS=4\nAPI=https://a.example/v1\n",
+            "DATABASE_URL=file:a.db\nDB_PATH=b.db\nAUTH_SECRET=\nWORKERS=4\nAPI=https://a.example/v1\n\
+             SITE_URL=\nREDIS_URL=\nTOKEN_TTL=900\nAUTH_ENABLED=true\nPUBLIC_API_URL=http://localhost:4000\n",
         ),
     ]);
     let build = file.build.unwrap();
@@ -241,7 +242,14 @@ fn javascript_build_gets_placeholders_and_prepares_after_the_installation() {
         Vec::from_iter(build.placeholders.iter().map(|(name, start)| format!("{name}={start}")));
     assert_eq!(
         placeholders,
-        ["API=https://", "AUTH_SECRET=", "DATABASE_URL=file:/tmp/", "DB_PATH=/tmp/"]
+        [
+            "API=https://",
+            "AUTH_SECRET=",
+            "DATABASE_URL=file:/tmp/",
+            "DB_PATH=/tmp/",
+            "REDIS_URL=redis://",
+            "SITE_URL=https://"
+        ]
     );
     let baton_spec::service::BuildRecipe::Command { command, install, .. } = build.recipe else {
         panic!()

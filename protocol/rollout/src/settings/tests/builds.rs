@@ -59,6 +59,7 @@ impl TestCluster {
             SettingsActivation::Deferred,
         );
         let edit = SettingsEdit {
+            for_builds: Default::default(),
             group: group.clone(),
             vars: BTreeMap::new(),
             variables,

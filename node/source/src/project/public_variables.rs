@@ -1,0 +1,69 @@
+//! Recognizes the variables whose values are no secrets, so that a build may have them.
+
+use super::declarations::has_word;
+
+/// Frameworks write the variables with these prefixes into the files that browsers get.
+const PUBLIC_PREFIXES: [&str; 7] =
+    ["NEXT_PUBLIC_", "NUXT_PUBLIC_", "EXPO_PUBLIC_", "PUBLIC_", "VITE_", "REACT_APP_", "GATSBY_"];
+
+/// A name that ends with one of these words holds the secret itself, even if that is a number.
+const SECRET_WORDS: [&str; 12] = [
+    "secret", "password", "passwd", "pass", "pwd", "pw", "pin", "code", "key", "token", "salt",
+    "seed",
+];
+
+/// Whoever knows an address with one of these words in its name can use it.
+const SECRET_ADDRESS_WORDS: [&str; 6] = ["secret", "private", "hook", "webhook", "dsn", "ping"];
+
+/// A year in milliseconds has 11 digits. A longer number may be a key.
+const NUMBER_CHARS_MAX: usize = 11;
+
+/// A longer part of a path may be a key.
+const PATH_SEGMENT_CHARS_MAX: usize = 15;
+
+/// Returns whether a variable is a number, a switch or a web address without a secret, or has a
+/// name that a framework publishes.
+pub fn is_public_variable(name: &str, value: &str) -> bool {
+    has_public_name(name) || is_setting(name, value) || is_open_address(name, value)
+}
+
+pub(super) fn has_public_name(name: &str) -> bool {
+    PUBLIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Returns whether a variable is a number or a switch.
+pub(super) fn is_setting(name: &str, value: &str) -> bool {
+    let is_switch = ["true", "false", "yes", "no", "on", "off"].contains(&&*value.to_lowercase());
+    let is_number = value.len() <= NUMBER_CHARS_MAX && value.parse().is_ok_and(f64::is_finite);
+    is_switch || (is_number && !has_word(name.rsplit('_').next().unwrap_or(name), &SECRET_WORDS))
+}
+
+/// A database's address is never one: a build must not reach the production data.
+fn is_open_address(name: &str, value: &str) -> bool {
+    let Some(("http" | "https" | "ws" | "wss", rest)) = value.split_once("://") else {
+        return false;
+    };
+    !rest.contains(['@', '?', '#'])
+        && rest.split('/').skip(1).all(|segment| segment.len() <= PATH_SEGMENT_CHARS_MAX)
+        && !has_word(name, &SECRET_ADDRESS_WORDS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_and_open_addresses_are_public_and_secrets_of_the_same_form_are_not() {
+        let public = "TOKEN_TTL=900 PASSWORD_MIN_LENGTH=8 AUTH_ENABLED=True RATE=0.5 \
+            AUTH_URL=https://shop.example/api/auth API=http://10.0.0.1:4000 NEXT_PUBLIC_KEY=pk_live_a1";
+        let secret = "DB_PASSWORD=123456 ADMIN_PIN=1234 ACCOUNT=4111111111111111 NODE_ENV=production \
+            API_URL=https://a:b@shop.example API_URL=https://shop.example/?key=1 \
+            SLACK_WEBHOOK_URL=https://hooks.example/a RPC_URL=https://rpc.example/v3/9aa3d95b3bc440fa88ea \
+            DATABASE_URL=postgres://db/shop SESSION_SECRET=0f1e2d EMPTY=";
+        for (lines, expected) in [(public, true), (secret, false)] {
+            for (name, value) in lines.split_whitespace().filter_map(|line| line.split_once('=')) {
+                assert_eq!(is_public_variable(name, value), expected, "{name}={value}");
+            }
+        }
+    }
+}
