@@ -242,7 +242,7 @@ async fn compare_checkout(
 ) -> Option<Problem> {
     let (directory, history) =
         (input.directory()?, globals.client().past_rollouts(group).await.ok()?);
-    commits::print_deployment(globals, directory, &history);
+    commits::print_deployment(&globals.client_context(), directory, &history);
     let problem =
         lost_commit::find(directory, &history).filter(|_| globals.remote_client.is_none())?;
     lost_commit::unless_intended(problem, &fetch_group(globals, group).await.ok()?)

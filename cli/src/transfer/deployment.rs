@@ -68,7 +68,7 @@ pub async fn run(
         if let Some(checkout) = checkout
             && let Ok(past_rollouts) = server.client().past_rollouts(&group).await
         {
-            commits::print_deployment(globals, checkout, &past_rollouts);
+            commits::print_deployment(&globals.client_context(), checkout, &past_rollouts);
             let finding = lost_commit::find(checkout, &past_rollouts).zip(status.group(&group));
             let problem =
                 finding.and_then(|(problem, view)| lost_commit::unless_intended(problem, view));

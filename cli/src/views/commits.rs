@@ -3,36 +3,29 @@
 
 use std::path::Path;
 
+use baton_api::context::ClientContext;
 use baton_api::view::{PastRolloutView, RolloutState};
 use baton_release::origin::Origin;
 use baton_source::git;
-
-use crate::options::global::GlobalOptions;
-use crate::options::group::GroupOption;
 
 /// Further commits are only counted.
 const LISTED_COMMITS_MAX: usize = 10;
 
 /// Compares the checkout in `directory` with the release in service. `history` holds the group's
 /// rollouts, newest first.
-pub fn print_deployment(globals: &GlobalOptions, directory: &Path, history: &[PastRolloutView]) {
+pub fn print_deployment(context: &ClientContext, directory: &Path, history: &[PastRolloutView]) {
     if let Some(current) = in_service(history).and_then(commit_of)
         && let Some(head) = git::head(directory)
     {
-        print_between(globals, directory, (current, &head), ["brings", "takes away"]);
+        print_between(context, directory, (current, &head), ["brings", "takes away"]);
     }
 }
 
-/// Describes the group's last rollout, which is a rollback, by the checkout in the current directory.
-pub async fn print_rollback(globals: &GlobalOptions, group: GroupOption) {
-    let (directory, client) = (Path::new("."), globals.client());
-    if git::head(directory).is_some()
-        && let Ok(group) = group.resolve_deployed(&client).await
-        && let Ok(history) = client.past_rollouts(&group).await
-        && let Some(commits) = rollback_commits(&history)
-    {
+/// Describes the last rollout of `history`, which is a rollback.
+pub fn print_rollback(context: &ClientContext, directory: &Path, history: &[PastRolloutView]) {
+    if let Some(commits) = rollback_commits(history) {
         let verbs = ["the rollback brings back", "the rollback takes away"];
-        print_between(globals, directory, commits, verbs);
+        print_between(context, directory, commits, verbs);
     }
 }
 
@@ -55,15 +48,16 @@ fn rollback_commits(history: &[PastRolloutView]) -> Option<(&str, &str)> {
 }
 
 fn print_between(
-    globals: &GlobalOptions,
+    context: &ClientContext,
     directory: &Path,
     (from, to): (&str, &str),
     verbs: [&str; 2],
 ) {
     for ((old, new), verb) in [(from, to), (to, from)].into_iter().zip(verbs) {
         if let Some(commits) = git::commits_between(directory, old, new).filter(|it| !it.is_empty())
+            && context.console.is_human_readable()
         {
-            globals.output.print_progress(&list(verb, &commits));
+            context.console.print(&list(verb, &commits));
         }
     }
 }

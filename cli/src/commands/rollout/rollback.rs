@@ -74,8 +74,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         }
         None => (roll_back(globals, arguments).await?, globals.clone()),
     };
-    if exit == Exit::Done && !relay::is_relayed() {
-        commits::print_rollback(&globals, group).await;
+    let checkout = std::path::Path::new(".");
+    if exit == Exit::Done
+        && !relay::is_relayed()
+        && baton_source::git::head(checkout).is_some()
+        && let Ok(group) = group.resolve_deployed(&globals.client()).await
+        && let Ok(history) = super::past_rollouts(&globals, &group).await
+    {
+        commits::print_rollback(&globals.client_context(), checkout, &history);
     }
     Ok(exit)
 }

@@ -61,7 +61,7 @@ impl TestCluster {
                 "Canary",
                 codec::encode(&NewRollout {
                     canary: Some(5),
-                    ..Self::new(1, "1").rollback(release)
+                    ..Self::new(3, "1").rollback(release)
                 }),
             ),
             (

@@ -14,6 +14,13 @@ fn release_that_fails_every_post_rolls_back_after_at_most_twelve_failures() {
     let failed = shop.count_responses(" (5..|none)$");
     println!("{failed} requests failed at 7 %");
     assert!(output.contains("POST /cart/:id") && failed <= 12, "{output}");
+    let logs = shop.run_on_laptop("baton logs --since 10m", 0);
+    let is_failure = |line: &str| {
+        line.contains("nginx: failed on web")
+            && line.contains(": POST /cart/")
+            && line.ends_with(" 500")
+    };
+    assert!(logs.lines().any(is_failure), "{logs}");
     assert_eq!(shop.running_versions(), ["v1"; 2]);
 
     shop.set_traffic("33 GET /, 33 GET /item/N, 32 GET /static/a.css, 2 POST /cart/N");

@@ -43,7 +43,7 @@ fn second_project_gets_a_free_name_and_free_ports() {
         commands_and_notes(&NODE, &mesh).0,
         [
             "baton group create shop-2 --servers web1,web2 --port 8004 --balancer lb1 --domain DOMAIN",
-            "test ! -s .env.production || baton env import -g shop-2 <.env.production",
+            "test ! -s .env.production || baton env import -g shop-2 --build=public <.env.production",
             "baton deploy -g shop-2",
         ]
     );
