@@ -107,7 +107,7 @@ fn failed_release_shows_its_commit_its_charts_and_the_verdict_of_the_error_guard
     mesh.deploy("v1");
     let balancer = MonitoredHaproxy::start(&program, &mesh, |text| text);
     let script = format!(
-        "cd {}; git init -q; git add .; git -c user.name=team -c user.email=a@b commit -qm '<i>Round prices'; \
+        "cd {}; sed -i '/^.ready.$/a pages = []' baton.toml; git init -q; git add .; git -c user.name=team -c user.email=a@b commit -qm '<i>Round prices'; \
          baton group set web --watch 5m; timeout 300 curl -s --noproxy '*' --rate 50/s -o /dev/null '127.0.0.1:{}/?[1-15000]' >/dev/null & \
          baton deploy . --version v2; code=$?; kill $!; exit $code",
         mesh.release("v2", "errors"),
