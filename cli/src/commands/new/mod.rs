@@ -20,7 +20,7 @@ use project_context::ProjectContext;
 ///
 /// Prefers what the project declares: a Dockerfile for production, Compose, a Procfile, app.json, fly.toml and Kamal's deploy.yml. Without a
 /// Dockerfile, knows Django, Flask, FastAPI; Rails, Rack; WordPress, Laravel, Symfony, other PHP; Next.js, Nuxt, NestJS, Angular, Astro, SvelteKit,
-/// React Router, other Node.js; Gatsby, Eleventy, Docusaurus, VitePress, Hexo, Hugo, Zola, Jekyll, MkDocs, other static sites; Spring
+/// React Router, TanStack Start, other Node.js; Gatsby, Eleventy, Docusaurus, VitePress, Hexo, Hugo, Zola, Jekyll, MkDocs, other static sites; Spring
 /// Boot, other Java, Go, Rust and gRPC. Prints what it has found, the worst first, and the commands up to the first deployment. For these,
 /// it asks the mesh for its servers, and for a free name and port. Changes no server, and never a baton.toml that exists.
 ///

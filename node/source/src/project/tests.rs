@@ -306,6 +306,12 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
             "React Router or Remix|.bin/remix-serve ./build/index.js||/",
         ),
         (&[npm(r#"{"devDependencies": {"@sveltejs/kit": "2"}}"#)], "SvelteKit|node build||/"),
+        (
+            &[npm(
+                r#"{"scripts": {"build": "vite build"}, "dependencies": {"@tanstack/react-start": "1"}}"#,
+            )],
+            "TanStack Start|node server/index.mjs|.output|/",
+        ),
         (&[("hugo.toml", "baseURL = 'x'"), ("content/a.md", ""), ("go.mod", "")], "Hugo||public|/"),
         (&[("mkdocs.yml", "")], "MkDocs||site|/"),
         (
