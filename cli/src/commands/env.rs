@@ -192,8 +192,12 @@ impl SetOptions {
         values: BTreeMap<String, String>,
         scope: Option<VariableScope>,
     ) -> Result<SettingsRequest, CommandError> {
-        let scope =
-            if let Some(BuildAccess::All(scope)) = self.build { Some(scope) } else { scope };
+        let scope = match self.build {
+            Some(BuildAccess::All(scope)) => Some(scope),
+            // A value that was public may have become a secret.
+            Some(BuildAccess::Public) => Some(VariableScope::Service),
+            None => scope,
+        };
         let for_builds = (values.iter())
             .filter(|(name, value)| {
                 self.build == Some(BuildAccess::Public) && is_public_variable(name, value)

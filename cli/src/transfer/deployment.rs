@@ -44,7 +44,7 @@ pub async fn run(
         let server = laptop.connect()?;
         let exit = RelayedCommand::from_command_line()?.run(&server).await?;
         if is_real && exit == Exit::Done {
-            check_public_site(&server, &group, service.as_ref()).await;
+            check_public_site(globals, &server, &group, service.as_ref()).await;
         }
         return Ok(exit);
     };
@@ -95,7 +95,7 @@ pub async fn run(
         cancel_build(globals, &server, upload).await;
     }
     if is_real && status.success() {
-        check_public_site(&server, &group, service.as_ref()).await;
+        check_public_site(globals, &server, &group, service.as_ref()).await;
     }
     Ok(Exit::from_status(status))
 }
@@ -103,6 +103,7 @@ pub async fn run(
 /// Warns if the site is not reachable from this machine. The deployment counts as successful
 /// anyway.
 async fn check_public_site(
+    globals: &GlobalOptions,
     server: &SshSession,
     group: &GroupOption,
     service: Option<&ServiceName>,
@@ -110,7 +111,9 @@ async fn check_public_site(
     let Ok(status) = server.client().status().await else { return };
     let Ok(group) = group.clone().select_for(&status.groups, service) else { return };
     let Some(url) = site_check::group_public_url(&status, &group) else { return };
-    match site_check::check(group.as_str(), &url).await {
+    let (step, check) =
+        (format!("checking {url} from outside"), site_check::check(group.as_str(), &url));
+    match globals.client_context().await_step(&step, check).await {
         site_check::SiteCheckResult::Reachable => {}
         site_check::SiteCheckResult::Broken(problem) => eprint_line(&format!(
             "warning: {}",

@@ -30,7 +30,7 @@ pub struct PolicyOptions {
     /// all at once (blue-green, with --second-port).
     #[arg(long, ignore_case = true, value_parser = enum_parser::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
     pub(super) strategy: Option<RolloutStrategy>,
-    /// Give each new release this many percent of the users, until you promote it. Short for --strategy canary --stages PERCENT,100, with the gate `approval`.
+    /// Give each new release this many percent of the users, until you promote it. Short for --strategy canary --stages PERCENT,100, with the gate `approval` unless you give --gates.
     #[arg(long, value_name = "PERCENT", value_parser = parse_canary, conflicts_with_all = ["strategy", "stages"], help_heading = "Strategy")]
     pub(super) canary: Option<u8>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
@@ -108,6 +108,7 @@ impl PolicyOptions {
         let Some(share) = self.canary else { return Ok(table) };
         let Policy { strategy, stages, gates, .. } =
             table.to_policy(TimeZone::default()).with_canary(share);
+        let gates = if self.gates.is_some() { table.gates.clone() } else { gates };
         Ok(PolicyTable { strategy, stages, gates, ..table })
     }
 }

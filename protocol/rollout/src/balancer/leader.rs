@@ -96,6 +96,9 @@ impl<'a> GroupStatus<'a> {
         let Self { name, group, .. } = self;
         group.share_of_users(0)?;
         match group.impossible_share() {
+            Some(_) if group.counted_members().count() == 1 => {
+                Some(Explanation::from(format!("a canary needs two servers, and {name} has one")))
+            }
             Some(share) => Some(Explanation::from(format!(
                 "{share} % of the users need all servers of {name}: add a server, or choose \
                  a smaller share"

@@ -48,6 +48,11 @@ impl Group {
         own_policy.map_or(Cow::Borrowed(&self.policy), Cow::Owned)
     }
 
+    /// Stages try a new release beside an old one. They must not slow down a rollback.
+    pub(crate) fn skips_stages(&self, release: ReleaseId) -> bool {
+        self.stable.is_none() || self.completed.contains(&release)
+    }
+
     /// Returns the policy of the active rollout, or else that of the next one.
     pub fn active_policy(&self) -> Cow<'_, Policy> {
         self.active_rollout().map_or(Cow::Borrowed(&self.policy), |it| self.policy_of(it))
@@ -168,6 +173,15 @@ mod tests {
         let group = &mesh.cluster.groups()[&mesh.group];
         assert_eq!(group.canary_stage().unwrap().share, 5, "an abort sends no more users");
         assert_eq!(group.share_of_users(0), None, "the next rollout is no canary");
+    }
+
+    #[test]
+    fn canary_does_not_follow_a_rollout_to_all_users() {
+        let mut mesh = TestCluster::new(4, "1");
+        let direction = crate::rollout::state::RolloutDirection::Forward;
+        let new = NewRollout { direction, canary: Some(5), ..mesh.rollback(mesh.new_release) };
+        let outcome = mesh.submit(1, ClusterCommand::CreateRollout(new)).outcome;
+        assert!(matches!(outcome, Err(CommandRejection::Conflict { .. })), "{outcome:?}");
     }
 
     #[test]

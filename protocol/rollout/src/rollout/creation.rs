@@ -57,8 +57,7 @@ impl ClusterState {
         let header = self.releases.get(&new_rollout.release).map(|it| &it.header);
         let task_summaries = header.map(|header| header.tasks.as_slice()).unwrap_or_default();
         let tasks = group.tasks_for_rollout(new_rollout.release, task_summaries);
-        // Stages try a new release on a few servers first. They must not slow down a rollback.
-        let skips_stages = group.stable.is_none() || group.completed.contains(&new_rollout.release);
+        let skips_stages = group.skips_stages(new_rollout.release);
         let canary = new_rollout.canary.filter(|_| !skips_stages);
         let last_stage = group.policy.stages.len().saturating_sub(1);
         let has_owner = matches!(verified.command, ClusterCommand::CreateRollout(_));

@@ -139,8 +139,11 @@ impl ClusterState {
         new_rollout: &NewRollout,
     ) -> Option<RepeatAction> {
         // `Once` comes from `baton follow`, which never tries a release twice. A rollback does not
-        // pick up new settings.
+        // pick up new settings. Who asks for a canary must not be told that another share is one.
         let has_same_goal = rollout.release == new_rollout.release
+            && (new_rollout.canary.is_none()
+                || group.skips_stages(rollout.release)
+                || group.share_of_users(0) == new_rollout.canary)
             && new_rollout.direction != RolloutDirection::Once
             && (group.is_requested_rollback() || group.has_newest_settings(rollout))
             && self.conflicting_rollout(group, Some(new_rollout.release)).is_some();

@@ -34,6 +34,15 @@ pub struct SettingsEdit {
     pub person: String,
 }
 
+impl SettingsEdit {
+    fn scope_of(&self, name: &str, old_scope: Option<VariableScope>) -> VariableScope {
+        match self.for_builds.contains(name) {
+            true => VariableScope::Both,
+            false => self.scope.or(old_scope).unwrap_or_default(),
+        }
+    }
+}
+
 /// Rejects a change that no group has room for. Call this before encrypting, which would block the
 /// node for seconds.
 ///
@@ -88,15 +97,16 @@ impl ClusterState {
         let current_revision = group.settings.newest_with_build_only();
         let values = vault.open(group.settings.keys(), &current_revision, secret_keys);
         edit.vars.retain(|name, new_value| current_revision.vars.get(name) != new_value.as_ref());
-        edit.variables.retain(|name, new_value| match group.settings.variable_scope(name) {
+        let mut variables = core::mem::take(&mut edit.variables);
+        variables.retain(|name, new_value| match group.settings.variable_scope(name) {
             Some(old_scope) => {
                 new_value.is_none()
                     || values.get(name) != new_value.as_ref()
-                    || edit.scope.is_some_and(|it| it != old_scope)
-                    || (old_scope == VariableScope::Service && edit.for_builds.contains(name))
+                    || edit.scope_of(name, Some(old_scope)) != old_scope
             }
             None => new_value.is_some(),
         });
+        edit.variables = variables;
     }
 
     /// Encrypts an edit with `key`, which must be new and random.
@@ -115,10 +125,7 @@ impl ClusterState {
             || CommandRejection::Untrusted("nothing can be encrypted to this key".to_owned());
         let (mut variables, mut build_only) = (BTreeMap::new(), BTreeSet::new());
         for (name, value) in &edit.variables {
-            let scope = match edit.scope.or(settings.variable_scope(name)).unwrap_or_default() {
-                VariableScope::Service if edit.for_builds.contains(name) => VariableScope::Both,
-                scope => scope,
-            };
+            let scope = edit.scope_of(name, settings.variable_scope(name));
             let sealed_value = value
                 .as_ref()
                 .map(|secret| vault.seal(key, name, secret).ok_or_else(unusable_key_error))
