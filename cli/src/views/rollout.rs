@@ -292,8 +292,12 @@ pub fn traffic(view: &RolloutView) -> Option<String> {
         version.restarts > 0
             || version.requests.is_some_and(|count| count.total() + count.details.unanswered > 0)
     });
+    let period = match view.over && versions.iter().any(|version| version.restarts > 0) {
+        true => "requests during the rollout, restarts since it began",
+        false => "during the rollout",
+    };
     let versions = Vec::from_iter(versions.iter().map(ToString::to_string)).join("; ");
-    has_activity.then(|| format!("{versions} (during the rollout)"))
+    has_activity.then(|| format!("{versions} ({period})"))
 }
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.

@@ -29,7 +29,8 @@ fn group_name_is_optional_until_there_are_two_groups() {
 
     mesh.add_config(1, "[groups.api]\n");
     wait("the second group", || (mesh.json(0, "group list")?.as_array()?.len() == 2).then_some(()));
-    let unnamed = mesh.cli(0, &["rollback"]).assert_code(2);
+    assert_eq!(mesh.json(0, "rollout show").unwrap()["group"], "web", "api has no rollout");
+    let unnamed = mesh.cli(0, &["deploy", "v2"]).assert_code(2);
     assert!(unnamed.stderr.contains("-g: api, web"), "{unnamed:?}");
     mesh.assert_version("v1");
 }

@@ -271,7 +271,7 @@ def main():
     defined, values = missing_definition(module.params, groups)
     changed = before != after or bool(defined or values)
     if changed and not module.check_mode:
-        if defined:
+        if defined or before is None:
             baton.ask("group", "create", name, *defined)
         baton.ask("group", "set", name, *to_arguments(module.params), *values)
         after = policy_of(baton.ask("group", "list"), name)

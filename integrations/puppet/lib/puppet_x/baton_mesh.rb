@@ -118,7 +118,8 @@ module BatonMesh
       # Changes the policy with one command, because baton accepts some settings only together.
       def set(group, settings)
         defined = settings.slice(*DEFINITION).reject { |_, value| value == [] }
-        BatonMesh.call('group', 'create', *options(defined), '--', group) if defined.any?
+        is_new = BatonMesh.groups.none? { |other| other['name'] == group }
+        BatonMesh.call('group', 'create', *options(defined), '--', group) if defined.any? || is_new
         vars = settings.fetch(:vars, {}).map { |name, value| "--var=#{name}=#{value}" }
         BatonMesh.call('group', 'set', *options(settings.except(:vars, *DEFINITION)), *vars, '--', group)
       end
