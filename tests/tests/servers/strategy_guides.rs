@@ -112,7 +112,7 @@ fn template_unit_is_adopted_with_two_slots_and_plan_warns_of_low_memory() {
     web.wait_for("curl -sf localhost:8000");
     web.output("baton adopt shop@8000.service -g web && cp -r /srv/shop build");
     web.output(r#"printf '[drain]\nbalancer_delay = "1s"\n' >>build/baton.toml"#);
-    web.output("echo 'MemAvailable: 1 kB' >meminfo && mount --bind meminfo /proc/meminfo");
+    web.output("sed 's/^MemAvailable:.*/MemAvailable: 1 kB/' /proc/meminfo >meminfo && mount --bind meminfo /proc/meminfo");
     web.output("echo 'second_port = 8001' >>/etc/baton/node.toml && systemctl restart baton");
     web.wait_for("baton plan ./build -g web | grep 'web1 may lack memory for a second instance'");
     web.output("baton group set web --min-healthy 1s");

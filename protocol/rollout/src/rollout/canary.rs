@@ -180,7 +180,7 @@ mod tests {
         let mut mesh = TestCluster::new(4, "1");
         let direction = crate::rollout::state::RolloutDirection::Forward;
         let new = NewRollout { direction, canary: Some(5), ..mesh.rollback(mesh.new_release) };
-        let outcome = mesh.submit(1, ClusterCommand::CreateRollout(new)).outcome;
+        let outcome = mesh.submit(2, ClusterCommand::CreateRollout(new)).outcome;
         assert!(matches!(outcome, Err(CommandRejection::Conflict { .. })), "{outcome:?}");
     }
 
