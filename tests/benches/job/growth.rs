@@ -83,7 +83,7 @@ fn measure(work: &Workload) -> Measurement {
     seed.put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
     servers::form_mesh(&lab, &[receiver], &settings, "--min-healthy 0s --allow-unproven");
     for group in groups.iter().skip(1) {
-        seed.output(&format!("baton group set {group} --min-healthy 0s --allow-unproven"));
+        seed.wait_for(&format!("baton group set {group} --min-healthy 0s --allow-unproven"));
     }
     let mut took = 0.0;
     for number in 0..work.deployments {

@@ -230,7 +230,7 @@ impl Thief {
 fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let (mesh, address) = start_remote_mesh();
     mesh.deploy("v1");
-    mesh.cli(0, &["group", "set", "db", "--max-unavailable", "1"]).assert_code(0);
+    mesh.cli(0, &["group", "create", "db"]).assert_code(0);
     let thief = Thief::new(&new_key(&mesh, "github", "web", "web"), &address);
     for call in baton_node::server::endpoints() {
         let path = call.path.replace("{group}", "db").replace("{name}", "n3");
