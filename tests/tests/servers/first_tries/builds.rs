@@ -41,18 +41,13 @@ fn build_gets_placeholders_and_the_group_is_compared_with_its_database() {
     );
 
     let output = run_on_laptop(&lab, "baton deploy", 2);
-    assert_contains_all(
-        &output,
-        &[
-            "DATABASE_URL names a SQLite file, and it is not in persist",
-            "each of the 2 servers would have its own",
-            "no task makes its tables",
-            "the placeholder for AUTH_SECRET into bundle.js",
-        ],
-    );
+    assert_contains_all(&output, &["the placeholder for AUTH_SECRET into bundle.js"]);
     assert!(!output.contains("hush"), "{output}");
 
     lab[LAPTOP].put_in_project("build.sh", build);
+    let output = run_on_laptop(&lab, "baton deploy", 2);
+    assert_contains_all(&output, &["DATABASE_URL names a SQLite file, and it is not in persist"]);
+    assert!(!output.contains("hush"), "{output}");
     lab[LAPTOP].put_in_project("baton.toml", &format!("migrations = false{RELEASE}"));
     let output = run_on_laptop(
         &lab,

@@ -125,7 +125,10 @@ impl MonitoredMesh {
     }
 
     fn assert_all_run(&self, version: &str) {
-        assert_eq!(self.web().output("curl -s 'web[1-3]:8000'"), version.repeat(3));
+        // A group's port is closed to the other servers.
+        for server in ["web1", "web2", "web3"] {
+            assert_eq!(self.lab[server].output("curl -s localhost:8000"), version);
+        }
     }
 
     fn check_release_that_fails_requests(&self) {
