@@ -15,7 +15,8 @@ const MEASURE_WORDS: &str = "ttl min max length size limit timeout age lifetime 
     rounds attempts interval enabled disabled required ms seconds minutes hours days";
 
 /// Whoever knows an address with one of these words in its name can use it.
-const SECRET_ADDRESS_WORDS: [&str; 6] = ["secret", "private", "hook", "webhook", "dsn", "ping"];
+const SECRET_ADDRESS_WORDS: [&str; 8] =
+    ["secret", "private", "hook", "webhook", "dsn", "ping", "database", "db"];
 
 /// A year in milliseconds has 11 digits. A longer number may be a key.
 const NUMBER_CHARS_MAX: usize = 11;
@@ -45,7 +46,7 @@ pub(super) fn is_setting(name: &str, value: &str) -> bool {
     is_switch || (is_number && !names_secret)
 }
 
-/// A database's address is never one: a build must not reach the production data.
+/// A build must not reach the production data, so a database's scheme or name rules an address out.
 fn is_open_address(name: &str, value: &str) -> bool {
     let Some(("http" | "https" | "ws" | "wss", rest)) = value.split_once("://") else {
         return false;
@@ -72,6 +73,7 @@ mod tests {
             SLACK_WEBHOOK_URL=https://hooks.example/a RPC_URL=https://rpc.example/v3/9aa3d95b3bc440fa88ea \
             PGPASSWORD=123456 JWT_SECRET_2=98765432 PUBLIC_DB=postgres://u:pw@db/x VITE_SECRET_KEY=a \
             NTFY_URL=https://ntfy.example/k3j9x2 FLOW_URL=https://eo1a2b3c4d5e.flows.example \
+            DATABASE_URL=http://10.0.0.2:8080 DB_URL=ws://10.0.0.2:8080 \
             DATABASE_URL=postgres://db/shop SESSION_SECRET=0f1e2d EMPTY=";
         for (lines, expected) in [(public, true), (secret, false)] {
             for (name, value) in lines.split_whitespace().filter_map(|line| line.split_once('=')) {
