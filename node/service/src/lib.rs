@@ -80,9 +80,9 @@ mod trusted_proxies;
 pub mod unadopt_marker;
 pub mod user_data;
 pub mod visit;
-
-pub use hooks::activation_output;
 mod worker_limits;
 mod writable;
+
+pub use hooks::activation_output;
 
 pub use isolation::scratch::scratch_directories;

@@ -95,6 +95,7 @@ impl GroupView {
     pub fn known_serving(&self) -> Option<usize> {
         self.serving.filter(|_| !self.states.values().any(|it| *it == ServiceState::Unknown))
     }
+
     /// Returns whether a rollout that changed only settings was aborted, and the change has been
     /// neither completed nor undone.
     pub fn has_aborted_change(&self) -> bool {

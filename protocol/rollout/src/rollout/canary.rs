@@ -78,6 +78,7 @@ impl Group {
             _ => true,
         }
     }
+
     /// Returns the canary stage that the group is in. The stage outlasts a pause, an abort and a
     /// rollback, because none of them may send more traffic to a release that is in doubt.
     pub fn canary_stage(&self) -> Option<CanaryStage> {
