@@ -14,7 +14,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
-use baton_document::definition::GroupDomains;
+use baton_document::domains::GroupDomains;
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Node, Operation};
 use baton_traffic::balancer::state::{CertificateReport, CertificateState};
@@ -86,13 +86,13 @@ impl DesiredDomains {
         let group = cluster.groups().get(name).filter(|group| {
             group.lists_balancer(local_id) && node_state.agent().has_current_log()
         })?;
-        let (definition, state) = (group.settings.definition.as_ref()?, &group.balancers);
-        let other_ids = definition
+        let (document, state) = (&group.document, &group.balancers);
+        let other_ids = document
             .balancers
             .iter()
             .filter(|balancer| **balancer != local_id && !state.off.contains(balancer));
         Some(Self {
-            domains: definition.domains.clone()?,
+            domains: document.has_had_domains().then(|| document.served_domains())?,
             requested_at: state.check_requested_at,
             last_report: state
                 .certificates

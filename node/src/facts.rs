@@ -8,7 +8,6 @@ use std::time::Duration;
 use baton_api::view::{ReleaseTraits, RolloutPlan};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
-use baton_document::definition::GroupDefinition;
 use baton_host::store::Store;
 use baton_protocol::node::Node;
 use baton_release::header::SourceKind;
@@ -65,7 +64,6 @@ pub(crate) struct ReleaseFacts {
 /// What a change would meet in a group.
 pub(crate) struct Facts {
     pub(crate) group: GroupName,
-    pub(crate) definition: GroupDefinition,
     pub(crate) settings: RequestedSettings,
     /// Service of a plain release, if the log allows one.
     pub(crate) plain_service: Option<ServiceName>,
@@ -167,7 +165,7 @@ impl Facts {
             plan.restarts.contains(name) && settings.is_some_and(LocalGroupSettings::has_engine)
         };
         let servers = facts.members.iter().filter(replaces_container).cloned().collect();
-        let disposable = facts.definition.disposable_paths.iter().flatten().map(PathBuf::from);
+        let disposable = facts.settings.document.disposable.iter().map(PathBuf::from);
         facts.containers = containers::ask(node, &facts.group, servers, disposable.collect()).await;
         Some(facts)
     }
@@ -183,7 +181,6 @@ impl Facts {
     pub(crate) fn new(group: GroupName) -> Self {
         Self {
             group,
-            definition: GroupDefinition::default(),
             settings: RequestedSettings::default(),
             plain_service: None,
             members: Vec::new(),
@@ -200,7 +197,6 @@ impl Facts {
         let facts = node.inspect(move |state, _| {
             let (cluster, group) = (state.cluster(), state.cluster().groups().get(&name)?);
             Some(Self {
-                definition: group.settings.definition.clone().unwrap_or_default(),
                 settings: RequestedSettings::from_group(group),
                 plain_service: (cluster.expected_service(&name))
                     .filter(|_| cluster.allows_plain_release(group)),
@@ -225,12 +221,12 @@ impl Facts {
     }
 
     pub(crate) fn has_separate_files(&self) -> bool {
-        self.definition.layout.separate_files == Some(true)
+        self.settings.document.separate_files
     }
 
     /// Returns the group's name and its `intended` entries, for `Problem::unless_intended`.
     pub(crate) fn intentions(&self) -> (&GroupName, &BTreeSet<String>) {
-        (&self.group, &self.definition.intended)
+        (&self.group, &self.settings.document.intended)
     }
 
     /// Returns what the `node.toml` of each server that has answered says about the group.

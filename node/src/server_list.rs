@@ -114,8 +114,7 @@ impl ServerListUpdater {
                 ListCandidate::all_in_group(state.cluster(), &name, &list)?,
                 state.cluster().groups().get(&name)?,
             );
-            members
-                .retain(|member| group.external_balancer().is_none() || member.node == state.id());
+            members.retain(|member| !group.has_external_balancer() || member.node == state.id());
             if members.iter().any(|member| !member.has_been_ready)
                 && let Some(reading) = state.agent().report(now).balancers.get(&name)
             {

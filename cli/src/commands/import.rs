@@ -197,7 +197,7 @@ fn describe_changes(old_cluster: &ClusterState, confirmed: &BTreeSet<ReleaseId>)
                 suggest(Fix::import_variables().option("-g", name).option("--archive", "FILE"))
             ));
         }
-        if group.settings.definition.is_some() {
+        if group.is_defined {
             changes.push(format!(
                 "{name}: once its servers have joined, name them again: {}",
                 suggest(Fix::create_group(name).option("--servers", "SERVER,…"))

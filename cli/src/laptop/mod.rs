@@ -186,6 +186,7 @@ impl Laptop {
                 mesh.clone()
             },
             user: Some(self.login_for("").destination),
+            service: relay::project_service(),
         }
     }
 

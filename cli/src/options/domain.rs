@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use baton_api::exit::CommandError;
 use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
 use baton_document::GroupDocument;
-use baton_document::definition::GroupDomains;
+use baton_document::domains::GroupDomains;
 use baton_document::values::ConfigValue as _;
 use baton_files::text_file;
 use baton_traffic::site::domain::Domain;

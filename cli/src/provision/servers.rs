@@ -7,12 +7,14 @@ use std::io::IsTerminal as _;
 use baton_api::client::ApiClient;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
+use baton_api::settings::SettingsView;
 use baton_api::shell::suggest;
 use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
+use baton_document::GroupDocument;
 use baton_document::activation::Activation;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_provision::provisioning::server_template::ServerTemplate;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use baton_traffic::site::snippets::ConfigSnippets;
@@ -61,7 +63,7 @@ impl ConfirmOptions {
             shows_files: self.show_files,
             already_shown: BTreeSet::new(),
             accepted_hashes: hashes.collect_set(),
-            pinned_generation: None,
+            pinned_document: None,
         }
     }
 }
@@ -184,20 +186,22 @@ pub struct ProvisionConfirmation {
     /// Hashes of the snippets, directories and commands that may be written. Someone with a stolen key
     /// could have stored others in the mesh, and they act as root.
     accepted_hashes: BTreeSet<String>,
-    /// The group and the generation from which the changes were computed.
-    pinned_generation: Option<(ApiClient, GroupName, u64)>,
+    /// The document from which the changes were computed.
+    pinned_document: Option<(ApiClient, GroupDocument)>,
 }
 
 impl ProvisionConfirmation {
-    /// Makes the confirmation valid only while the group has this generation. A prompt may stay
-    /// open for hours.
-    pub fn pin_generation(&mut self, client: ApiClient, group: &GroupName, generation: u64) {
-        self.pinned_generation = self.can_prompt().then(|| (client, group.clone(), generation));
+    /// Makes the confirmation valid only while the group needs the same of its servers as with
+    /// `document`. A prompt may stay open for hours.
+    pub fn pin_document(&mut self, client: ApiClient, document: &GroupDocument) {
+        self.pinned_document = self.can_prompt().then(|| (client, document.clone()));
     }
 
-    async fn check_generation(&self) -> Result<(), CommandError> {
-        let Some((client, group, generation)) = &self.pinned_generation else { return Ok(()) };
-        if client.document(group).await?.generation == *generation {
+    async fn check_document(&self) -> Result<(), CommandError> {
+        let Some((client, pinned)) = &self.pinned_document else { return Ok(()) };
+        let group = &pinned.name;
+        let current = client.document(group).await?.document;
+        if SettingsView::for_provisioning(&current) == SettingsView::for_provisioning(pinned) {
             return Ok(());
         }
         let message = format!(
@@ -345,7 +349,7 @@ pub async fn provision(
         fetch_plans(servers.iter().map(|server| (server.clone(), request(server))).collect())
             .await?;
     confirmation.confirm(&plans)?;
-    confirmation.check_generation().await?;
+    confirmation.check_document().await?;
     let changes = servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty());
     let (servers, plans): (Vec<_>, BTreeMap<_, _>) = changes.unzip();
     let names = Vec::from_iter(servers.iter().map(|server| server.name.clone()));

@@ -237,9 +237,12 @@ impl World {
             }
             Fault::Cap { count } => {
                 let change = policy_with_cap(Cap { count: Some(count), ..Cap::default() });
-                let (group, admin) = (group(), admin_name());
-                self.submit_to_random_host(Operation::SetGroup { group, change, person: admin })
-                    .into()
+                self.submit_to_random_host(crate::run::operators::change_policy(
+                    self,
+                    &group(),
+                    change,
+                ))
+                .into()
             }
             Fault::Remove { host } => {
                 let (node, is_member) = (self.node_name(host), self.is_member(host));

@@ -6,7 +6,7 @@ use core::time::Duration;
 use baton_base::codec;
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::node::Operation;
@@ -257,7 +257,11 @@ impl World {
             _ => {
                 let change =
                     PolicyChange { max_unavailable: Some(name("5")), ..PolicyChange::default() };
-                ClusterCommand::SetGroup { group, change, person: admin }
+                ClusterCommand::SetGroupV7(baton_rollout::group::stored_v7::SetGroup {
+                    group,
+                    change,
+                    person: admin,
+                })
             }
         }
     }

@@ -79,7 +79,7 @@ fn policy_limit(cluster: &ClusterState) -> u32 {
     {
         return 1; // a single server is updated with two slots, or with a person's consent
     }
-    let cap = group.policy.max_unavailable.to_string();
+    let cap = group.document.policy.cap().to_string();
     if cap == "10%, at least 1" {
         return u32::try_from((member_count / 10).max(1)).unwrap_or(u32::MAX);
     }

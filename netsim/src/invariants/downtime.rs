@@ -12,7 +12,7 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState) -> Result<(), S
     let Some(group_after) = after.groups().get(&group()).filter(|_| !is_rolling_back(after)) else {
         return Ok(());
     };
-    let is_allowed = group_after.policy.max_unavailable.allow_downtime
+    let is_allowed = group_after.document.policy.allow_downtime
         || group_after.active_rollout().is_some_and(|rollout| rollout.limits.allow_downtime);
     let restarts_only_server = |permit: &&Permit| {
         !before.permits().contains_key(&permit.id)

@@ -36,7 +36,10 @@ pub(super) fn check(
             > (rollout_before.stage, rollout_before.has_switched())
             && !rollout_before.promoted
     });
-    if advances && !group_before.policy.freeze.is_empty() && WINDOW_UNIX_SECONDS.contains(&at.0) {
+    if advances
+        && !group_before.document.policy.freeze.is_empty()
+        && WINDOW_UNIX_SECONDS.contains(&at.0)
+    {
         return Err(format!(
             "rule Freeze: {} begins stage {} at {at:?}",
             rollout.id, rollout.stage

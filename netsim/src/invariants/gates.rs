@@ -63,7 +63,7 @@ impl GateHistory {
                 rollout.id,
                 rollout.stage + usize::from(rollout.has_switched()),
                 skips_gates,
-                group.policy.clone(),
+                group.document.policy.clone(),
             ))
         };
         let is_single_entry = after.applied() == before.applied().next();

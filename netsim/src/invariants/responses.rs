@@ -172,10 +172,6 @@ fn matches_operation(
     use {ClusterCommand as C, Operation as O};
     match (command, operation) {
         (_, O::EditGroup(requested_command)) => command == &**requested_command,
-        (
-            C::SetGroup { group, change, .. },
-            O::SetGroup { group: requested_group, change: requested_change, .. },
-        ) => group == requested_group && change == requested_change,
         (C::Register { header }, O::Register { header: requested_header }) => {
             header == requested_header
         }

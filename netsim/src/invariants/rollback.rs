@@ -67,7 +67,7 @@ impl RollbackHistory {
         self.last_rollback_at = Some(now);
         self.targets.extend(rollout.target());
         let is_downtime_allowed = rollout.limits.allow_downtime
-            || group.policy.max_unavailable.allow_downtime
+            || group.document.policy.allow_downtime
             || group.health.alarms.contains_key(&AlarmKind::ErrorRise)
             || rollout.observations.error_record.is_some_and(|it| it.result == GuardResult::Failed);
         if is_downtime_allowed {
@@ -113,7 +113,7 @@ impl InvariantChecker {
             .newest_state
             .groups()
             .get(&group())
-            .map(|it| it.policy.min_healthy)
+            .map(|it| it.document.policy.min_healthy)
             .unwrap_or_default();
         let has_short_proof = is_rolling_back(&self.newest_state)
             || release.is_some_and(|it| self.rollbacks.targets.contains(&it));

@@ -276,7 +276,7 @@ fn has_completed_broken_rollback(world: &World, group: &Group) -> bool {
 
 fn pauses_without_old_server(world: &World, group: &Group) -> bool {
     world.load().is_some_and(|load| load.is_late)
-        && group.policy.on_failure == OnFailure::Rollback
+        && group.document.policy.on_failure == OnFailure::Rollback
         && group.active_rollout().is_some_and(|rollout| {
             matches!(rollout.phase, RolloutPhase::Paused { is_manual: false, .. })
         })

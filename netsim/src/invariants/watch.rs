@@ -43,7 +43,7 @@ impl WatchPeriodStart {
         if is_done
             && is_new_release
             && !rollout.promoted
-            && watched_for < group_before.policy.watch_period * 9 / 10
+            && watched_for < group_before.document.policy.watch * 9 / 10
         {
             return Err(format!(
                 "rule Watch: rollout {} is done after {watched_for:?}",

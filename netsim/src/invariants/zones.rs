@@ -21,7 +21,7 @@ pub(super) fn check(
 ) -> Result<(), String> {
     let (cluster, own_config) = (&checker.newest_state, &machine.config);
     let Some(group) =
-        cluster.groups().get(&group()).filter(|it| it.policy.zones != ZonePolicy::Ignore)
+        cluster.groups().get(&group()).filter(|it| it.document.policy.zones != ZonePolicy::Ignore)
     else {
         return Ok(());
     };

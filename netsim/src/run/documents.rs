@@ -20,7 +20,7 @@ use super::operators::submit;
 use crate::engine::event::Host;
 use crate::engine::world::World;
 use baton_agent::reloads::ReloadQueue;
-use baton_document::definition::ServiceLayout;
+use baton_document::stored::StoredDocument;
 use baton_operations::preview::{ChangePreview, ServerPreflight};
 use baton_operations::workflow::document_change::{ChangeObservation, ChangeTurn};
 use baton_operations::workflow::{WorkflowProgress, WorkflowStep};
@@ -121,7 +121,7 @@ impl RunDriver {
 
     fn submit_document(&self, world: &mut World, document: &GroupDocument) {
         let cluster = world.checker.newest_state();
-        let replacement = cluster.build_replacement(
+        let replacement = cluster.replace_command(
             (document, cluster.document_generation(&group())),
             |name| Err(name.to_owned()),
             "ann".to_owned(),
@@ -171,7 +171,7 @@ impl RunDriver {
 }
 
 /// Returns the ports that a layout gives to a host.
-fn ports_for(layout: &ServiceLayout, current_ports: Ports) -> Ports {
+fn ports_for(layout: &StoredDocument, current_ports: Ports) -> Ports {
     let second_slot =
         layout.second_port.filter(|_| current_ports.has_second_port()).map(SideBySide::Port);
     Ports {
@@ -186,11 +186,11 @@ fn remaining_work(world: &World) -> Option<ChangePreview> {
     let cluster = world.checker.newest_state();
     let document = (&cluster.document(&group()), cluster.document_generation(&group()));
     let replacement =
-        cluster.build_replacement(document, |name| Err(name.to_owned()), String::new()).ok()?;
+        cluster.replace_command(document, |name| Err(name.to_owned()), String::new()).ok()?;
     let responses = world.hosts.iter().filter_map(|machine| {
         let report = machine.daemon.as_ref()?.agent().report(machine.local_time(world.now));
         let preflight = ServerPreflight {
-            ports: ports_for(&replacement.definition.layout, *machine.config.groups.get(&group())?),
+            ports: ports_for(&replacement.document, *machine.config.groups.get(&group())?),
             slot: report.services.get(&group())?.slot,
             ..ServerPreflight::default()
         };

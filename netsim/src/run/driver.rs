@@ -25,7 +25,7 @@ use crate::invariants::users;
 use crate::network::topology::{HUB, Topology};
 use crate::report::tally::SimulationTally;
 use crate::run::mesh::{DRAIN_TIMEOUT, group, name};
-use crate::run::operators::{deploy_forward, set_group, submit};
+use crate::run::operators::{change_policy, deploy_forward, submit};
 use crate::run::scenario::{Scenario, Trap};
 use crate::run::seed::{SimulationOptions, SimulationSummary};
 use crate::run::settled::count_outcomes;
@@ -278,7 +278,7 @@ impl RunDriver {
         self.join_duration = world.now.since(Instant::ZERO);
         world.note("all are in");
         self.topology.iter().filter(|it| !it.is_from_start).for_each(|it| it.impose(world));
-        submit(world, 0, set_group(self.shape.policy.clone()));
+        submit(world, 0, change_policy(world, &group(), self.shape.policy.clone()));
         self.set_first_secret(world);
         self.deploy(world, ReleaseBehavior::Good);
         self.enter_stage(world, RunStage::First);

@@ -5,9 +5,11 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
 use baton_base::id::{NodeId, NodeName, ReleaseId, RolloutId};
+use baton_document::policy::RolloutStrategy;
 use baton_document::policy::cap::Cap;
-use baton_document::policy::{PolicyChange, RolloutStrategy};
+use baton_document::stored_v7::PolicyChange;
 use baton_protocol::node::Operation;
 use baton_rollout::group::state::MemberState;
 use baton_rollout::log::command::RolloutOperation;
@@ -246,15 +248,12 @@ impl RunDriver {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);
             let host = self.random_operator_host(world);
-            submit(
-                world,
-                host,
-                set_group(PolicyChange {
-                    max_unavailable,
-                    allow_downtime: Some(true),
-                    ..PolicyChange::default()
-                }),
-            );
+            let change = PolicyChange {
+                max_unavailable,
+                allow_downtime: Some(true),
+                ..PolicyChange::default()
+            };
+            submit(world, host, change_policy(world, &group(), change));
         }
     }
 
@@ -269,7 +268,7 @@ impl RunDriver {
                 ..PolicyChange::default()
             };
             let host = self.random_operator_host(world);
-            submit(world, host, set_group(change));
+            submit(world, host, change_policy(world, &self::group(), change));
         }
     }
 
@@ -365,8 +364,15 @@ pub(crate) fn submit(world: &mut World, host: Host, operation: Operation) {
     world.schedule_in(Duration::from_millis(1), event);
 }
 
-pub(crate) fn set_group(change: PolicyChange) -> Operation {
-    Operation::SetGroup { group: group(), change, person: "ann".to_owned() }
+/// Returns the operation that applies `change` to the newest document of a group.
+pub(crate) fn change_policy(world: &World, group: &GroupName, change: PolicyChange) -> Operation {
+    let cluster = world.checker.newest_state();
+    let mut document = cluster.document(group);
+    document.policy = change.applied_to(document.policy);
+    let (generation, zone) = (document.generation.take(), document.policy.time_zone.clone());
+    let document = (&document, generation.unwrap_or_default());
+    let command = cluster.replace_command(document, |_| Ok(zone), "ann".to_owned());
+    Operation::EditGroup(Box::new(command.expect("the document has only known servers").into()))
 }
 
 pub(crate) fn deploy_forward(release: ReleaseId) -> Operation {

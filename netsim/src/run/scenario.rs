@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 
 use baton_base::level::Level;
 use baton_base::slot::SideBySide;
+use baton_document::policy::RolloutStrategy;
 use baton_document::policy::cap::Cap;
-use baton_document::policy::{PolicyChange, RolloutStrategy};
+use baton_document::stored_v7::PolicyChange;
 use baton_rollout::rollout::state::RolloutPhase;
 use baton_spec::service::OnTimeout;
 use serde::Deserialize;

@@ -8,8 +8,9 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_base::rng::Rng;
 use baton_base::slot::SideBySide;
 use baton_base::time::Instant;
+use baton_document::policy::RolloutStrategy;
 use baton_document::policy::cap::Cap;
-use baton_document::policy::{PolicyChange, RolloutStrategy};
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::swarm::AnnounceTiming;
 
 use crate::engine::event::Host;

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_protocol::node::Operation;
 use baton_rollout::log::command::RolloutOperation;
 use baton_rollout::rollout::state::{RolloutDirection, RolloutPhase};
@@ -75,12 +75,12 @@ impl RunDriver {
                     _ => return,
                 }
             }
-            (None, _) if site_group.policy.min_healthy > POLL_INTERVAL => {
+            (None, _) if site_group.document.policy.min_healthy > POLL_INTERVAL => {
                 let change = PolicyChange {
                     min_healthy: Some(POLL_INTERVAL / 3),
                     ..PolicyChange::default()
                 };
-                Operation::SetGroup { group, change, person: owner }
+                super::operators::change_policy(world, &group, change)
             }
             (None, Some(release))
                 if world.checker.newest_state().releases().contains_key(&release) =>

@@ -70,7 +70,11 @@ pub(crate) fn found_mesh(
     let change = shape.policy.clone();
     writer.commit(
         founder,
-        ClusterCommand::SetGroup { group: group(), change, person: admin.clone() },
+        ClusterCommand::SetGroupV7(baton_rollout::group::stored_v7::SetGroup {
+            group: group(),
+            change,
+            person: admin.clone(),
+        }),
     )?;
     writer.commit(founder, ClusterCommand::Register { header: first_release.signed.clone() })?;
     let (release, expected_generation) = (first_release.signed.id(), writer.generation());

@@ -1,10 +1,14 @@
 //! Request and response types for a group's document: all of the group's settings as one value,
 //! which is read and replaced as a whole.
 
+use baton_base::id::ServiceName;
 use baton_document::GroupDocument;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::SettingsView;
+
+/// How long a change is tried again while other changes get in first.
+pub const CONFLICT_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// Present document of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,6 +42,9 @@ pub struct DocumentRequest {
     /// Whether each balancer checks its certificates again.
     #[serde(default)]
     pub checks_certificates: bool,
+    /// Service whose releases the group takes from now on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ServiceName>,
     /// Person who acts.
     pub person: String,
 }
@@ -52,6 +59,7 @@ impl DocumentRequest {
             without_key: false,
             as_is: false,
             checks_certificates: false,
+            service: None,
             person: crate::context::user_name(),
         }
     }

@@ -3,7 +3,8 @@
 
 use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::Instant;
-use baton_document::policy::Policy;
+use baton_document::stored::StoredDocument;
+use baton_document::stored_v7;
 use baton_protocol::node::Node;
 use baton_rollout::health::leader::reports::MemberOutage;
 use serde::{Deserialize, Serialize};
@@ -32,7 +33,12 @@ pub enum LeaderQuery {
     Silent,
     /// Sentences that say what a deployment under this policy would wait for. `has_balancers` says
     /// whether the group is to have any.
-    PolicyBlockers { group: GroupName, policy: Box<Policy>, has_balancers: bool },
+    PolicyBlockers {
+        group: GroupName,
+        #[serde(with = "stored_v7::policy")]
+        policy: StoredDocument,
+        has_balancers: bool,
+    },
 }
 
 impl LeaderQuery {
@@ -52,7 +58,7 @@ impl LeaderQuery {
                     now,
                     node.cluster(),
                     &group,
-                    *policy,
+                    policy.keys.policy,
                     has_balancers,
                 ))
             }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use baton_base::id::{ChunkHash, GroupName, MaintenanceId, NodeName, ServiceName, Version};
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;

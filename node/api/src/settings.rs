@@ -7,8 +7,10 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
 use baton_base::secret::Secret;
 use baton_document::GroupDocument;
-use baton_document::definition::{BuildLocation, GroupDomains, GroupKind};
+use baton_document::domains::GroupDomains;
+use baton_document::kind::GroupKind;
 use baton_document::site::SiteSettings;
+use baton_document::stored_v7::BuildLocation;
 use baton_operations::proxy_chain::{ChainBalancer, ProxyChain};
 use baton_protocol::node::Node;
 use baton_release::build::EarlierBuild;
@@ -52,6 +54,30 @@ pub struct DefinitionRequest {
     pub behind: Option<ExternalBalancer>,
     /// Person who acts.
     pub person: String,
+}
+
+impl DefinitionRequest {
+    /// Adds the request's settings to `document`.
+    pub fn add_to(self, document: &mut GroupDocument) {
+        document.port = self.port.or(document.port);
+        document.second_port = self.second_port.or(document.second_port);
+        document.persist.extend(self.persist);
+        document.kind = self.kind.or(document.kind);
+        document.separate_files = self.separate_files.unwrap_or(document.separate_files);
+        match self.disposable {
+            Some(paths) if paths.is_empty() => document.disposable.clear(),
+            paths => document.disposable.extend(paths.into_iter().flatten()),
+        }
+        document.servers.extend(self.servers);
+        document.balancers.extend(self.balancers);
+        if let Some(builder) = self.builder {
+            document.builder = builder.server();
+        }
+        if let Some(GroupDomains { names, has_own_certificate }) = self.domains {
+            (document.domains, document.own_certificate) = (names, has_own_certificate);
+        }
+        document.set_external_balancer(self.behind.or(document.external_balancer()));
+    }
 }
 
 /// Request to change `vars` and variables.
@@ -293,8 +319,8 @@ pub enum BalancerSetup {
 impl SettingsView {
     pub(crate) fn from_group(cluster: &ClusterState, group: &Group) -> Self {
         let settings = &group.settings;
-        let (definition, newest_revision) =
-            (settings.definition.clone().unwrap_or_default(), settings.revision(settings.newest));
+        let (document, newest_revision) =
+            (group.document.keys.clone(), settings.revision(settings.newest));
         let names =
             |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| cluster.node_name(*it)).collect_set();
         let upcoming_revision_id = group
@@ -302,28 +328,25 @@ impl SettingsView {
             .and_then(|it| it.settings.as_ref())
             .map_or(settings.in_force, |it| it.revision);
         Self {
-            defined: settings.definition.is_some(),
-            servers: names(&definition.servers),
-            balancers: names(&definition.balancers),
-            builder: definition
-                .builder
-                .and_then(|it| cluster.resolve_builder(it))
-                .map(|it| cluster.node_name(it)),
-            port: definition.layout.port,
-            domains: definition.domains.unwrap_or_default(),
-            behind: definition.external_balancer,
-            site: Some(definition.site),
-            directory: definition.activation.directory,
-            activate: definition.activation.command,
-            check: definition.activation.check,
-            owner: definition.activation.owner,
+            defined: group.is_defined,
+            servers: names(&document.servers),
+            balancers: names(&document.balancers),
+            builder: cluster.present_builder(&group.document).map(|it| cluster.node_name(it)),
+            port: document.port,
+            domains: document.served_domains(),
+            behind: document.external_balancer(),
+            site: Some(document.site),
+            directory: document.directory,
+            activate: document.activate,
+            check: document.check,
+            owner: document.owner,
             leaving: names(&settings.edits.leaving),
-            second_port: definition.layout.second_port,
-            kind: definition.layout.kind,
-            separate_files: definition.layout.separate_files == Some(true),
-            disposable: definition.disposable_paths.clone().unwrap_or_default(),
-            intended: definition.intended,
-            persist: definition.layout.persist,
+            second_port: document.second_port,
+            kind: document.kind,
+            separate_files: document.separate_files,
+            disposable: document.disposable,
+            intended: document.intended,
+            persist: document.persist,
             lines: settings
                 .snippets
                 .as_ref()

@@ -46,7 +46,7 @@ impl BalancerSetupRequest {
         let (cluster, name) = (local_node.cluster(), &self.set_up_balancer);
         let group = cluster.groups().get(name);
         if group.is_some_and(|group| {
-            group.external_balancer().is_some() && group.members.contains_key(&local_node.id())
+            group.has_external_balancer() && group.members.contains_key(&local_node.id())
         }) {
             let is_provisioned =
                 SiteGrant::load(name)?.is_some_and(|it| it.external_balancer.is_some());
@@ -57,10 +57,7 @@ impl BalancerSetupRequest {
                 )
             });
         }
-        if !group
-            .and_then(|it| it.settings.definition.as_ref())
-            .is_some_and(|it| it.balancers.contains(&local_node.id()))
-        {
+        if !group.is_some_and(|it| it.lists_balancer(local_node.id())) {
             return Err(format!("no command {NOT_ASSIGNED} {name}"));
         }
         if let Some(group) = group.filter(|group| {

@@ -1,16 +1,11 @@
 //! Changes a group's document on a server, without overwriting what someone else changes meanwhile.
 
-use std::time::Duration;
-
 use baton_api::client::ApiClient;
-use baton_api::document::{DocumentRequest, DocumentView};
+use baton_api::document::{CONFLICT_TIMEOUT, DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::GroupName;
 use baton_document::GroupDocument;
-
-/// How long a change is tried again while other changes get in first.
-const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Repeats a change, which reads the document anew each time, while it ends in a conflict.
 pub async fn retry_conflicts<T, F: Future<Output = Result<T, CommandError>>>(

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_document::activation::Activation;
-use baton_document::definition::{GroupKind, ServiceLayout};
+use baton_document::kind::GroupKind;
+use baton_document::stored::StoredDocument;
 use baton_rollout::group::state::Group;
 use baton_spec::service::{self, ServiceSpec};
 use baton_spec::site::SiteRules;
@@ -28,9 +29,7 @@ use baton_host::site::{self, SiteEdition, SiteKind};
 /// Settings that the mesh stores for a group.
 #[derive(Clone, Debug, Default)]
 pub struct RequestedSettings {
-    /// Ports, paths and kind.
-    pub layout: ServiceLayout,
-    pub activation: Activation,
+    pub document: StoredDocument,
     pub vars: BTreeSet<String>,
     /// Names of the variables that are meant for the service.
     pub variables: BTreeSet<String>,
@@ -45,10 +44,8 @@ impl RequestedSettings {
     /// Returns the newest settings of a group.
     pub fn from_group(group: &Group) -> Self {
         let newest_revision = group.settings.revision(group.settings.newest);
-        let definition = group.settings.definition.clone().unwrap_or_default();
         Self {
-            layout: definition.layout,
-            activation: definition.activation,
+            document: group.document.clone(),
             vars: newest_revision.vars.keys().cloned().collect_set(),
             variables: newest_revision.variables.keys().cloned().collect_set(),
         }

@@ -52,7 +52,7 @@ fn uninspected(facts: &Facts, server: &str, error: &InspectionError) -> Option<P
 }
 
 fn lost_data(facts: &Facts, files: &[&StrayFile]) -> Problem {
-    let (group, kind) = (&facts.group, facts.definition.layout.kind);
+    let (group, kind) = (&facts.group, facts.settings.document.kind);
     let paths_where = |condition: &dyn Fn(&StrayFile) -> bool| {
         let paths = files.iter().filter(|file| condition(file)).map(|file| file.path.clone());
         let paths = Vec::from_iter(paths.collect_set());

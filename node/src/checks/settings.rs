@@ -3,7 +3,8 @@
 use baton_api::fix::Fix;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::text::{list_paths, override_warning};
-use baton_document::definition::{GroupKind, ServiceLayout};
+use baton_document::GroupDocument;
+use baton_document::kind::GroupKind;
 use baton_service::settings_support::{LocalGroupSettings, RequestedSettings};
 use baton_spec::site::SiteRules;
 
@@ -47,16 +48,9 @@ pub(crate) fn without_effect(facts: &Facts) -> Vec<Problem> {
 /// A value of `node.toml` wins by design, and a setting that nothing needs does no harm. So only the
 /// settings whose absence changes what users get are blockers.
 fn without_effect_on(facts: &Facts, server: &LocalGroupSettings) -> Vec<Problem> {
-    // Destructured in full, so that a new setting cannot be forgotten here.
-    let RequestedSettings { layout, activation, vars, variables } = &facts.settings;
-    let ServiceLayout {
-        kind,
-        port,
-        second_port,
-        persist: _,
-        separate_files: _,
-        keeps_directory: _,
-    } = layout;
+    let RequestedSettings { document, vars, variables } = &facts.settings;
+    let GroupDocument { kind, port, second_port, .. } = &document.keys;
+    let activation = document.activation();
     let (group, release) = (&facts.group, facts.release.requirements.features.as_ref());
     let is_files = release.map_or(server.shows_files, |it| it.is_files) || server.is_site();
     let warning = |text: &str| ProblemKind::Setting.with_message(text);

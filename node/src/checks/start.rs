@@ -73,7 +73,7 @@ fn unfit_site_reason(facts: &Facts, server: &LocalGroupSettings) -> Option<Strin
 /// Finds a server that would switch files elsewhere than the group says, or without its activation
 /// command, check or owner.
 fn missing_activation(facts: &Facts, server: &LocalGroupSettings) -> Option<Problem> {
-    let (group, activation) = (&facts.group, &facts.settings.activation);
+    let (group, activation) = (&facts.group, facts.settings.document.activation());
     let directory = activation.directory.as_ref()?;
     let missing_key = match (server.has_plain_directory, &server.activation_hash) {
         (false, _) => "directory",

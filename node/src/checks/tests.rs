@@ -97,7 +97,7 @@ fn printed_fact_lifts_each_stop_that_offers_one() {
     for problem in run(&facts) {
         let command = problem.fixes.last().unwrap().to_string();
         let fact = command.strip_prefix("baton group set web --intended ").unwrap();
-        facts.definition.intended.insert(fact.to_owned());
+        facts.settings.document.intended.insert(fact.to_owned());
     }
     assert_eq!(run(&facts), []);
 }
@@ -105,11 +105,8 @@ fn printed_fact_lifts_each_stop_that_offers_one() {
 #[test]
 fn server_without_the_activation_command_is_refused() {
     let mut facts = two_servers();
-    facts.settings.activation = Activation {
-        directory: Some("/srv/model".to_owned()),
-        command: Some("reload".to_owned()),
-        ..Default::default()
-    };
+    facts.settings.document.directory = Some("/srv/model".to_owned());
+    facts.settings.document.activate = Some("reload".to_owned());
     let mut text_with = |has_plain_directory, command_hash: Option<&str>| {
         let activation_hash = command_hash.map(str::to_owned);
         let settings =

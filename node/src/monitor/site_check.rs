@@ -38,7 +38,7 @@ pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> 
         });
         // Behind an external balancer, the local nginx of every server has the same site, so one is
         // enough.
-        let is_inner = group.is_some_and(|it| it.external_balancer().is_some());
+        let is_inner = group.is_some_and(|it| it.has_external_balancer());
         let reachable =
             reachable.filter(|id| !is_inner || state.cluster().maintenance_of(**id).is_none());
         let reachable = reachable.take(if is_inner { 1 } else { usize::MAX });

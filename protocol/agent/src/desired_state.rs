@@ -152,7 +152,8 @@ impl DesiredState {
             }),
             last_rollout: group.last_rollout(),
             min_healthy: cluster.min_healthy(group),
-            may_skip_min_healthy: group.policy.min_healthy == Policy::default().min_healthy,
+            may_skip_min_healthy: group.document.policy.min_healthy
+                == Policy::default().min_healthy,
             is_rollback: group.is_rolling_back(),
             shares_failures: group.members.len() > 1,
             is_last_server: is_last_server(cluster, group, node),
@@ -163,9 +164,9 @@ impl DesiredState {
             attempt: group.active_rollout().map(|active| (active.id, active.resume_count)),
             held_permit: permit_and_step.map(|(permit, step)| held_permit(group, permit, step)),
             is_watched: group.is_watched(),
-            has_external_balancer: group.external_balancer().is_some(),
+            has_external_balancer: group.has_external_balancer(),
             is_retry: group.is_retrying(),
-            may_be_down: group.policy.max_unavailable.allow_downtime
+            may_be_down: group.document.policy.allow_downtime
                 || (group.has_downtime_consent() && group.counted_members().count() == 1),
             has_hooks: false,
             has_activation: false,
@@ -175,11 +176,7 @@ impl DesiredState {
             persist_paths: Vec::new(),
             side_by_side: None,
             slots_changing_port: [false; 2],
-            loses_second_port: group
-                .settings
-                .definition
-                .as_ref()
-                .is_some_and(|definition| definition.layout.second_port.is_none()),
+            loses_second_port: group.is_defined && group.document.second_port.is_none(),
             leaves_group: group.is_draining_to_leave(node),
             running_release: member.running,
             standby: group.standby(),
@@ -250,7 +247,7 @@ fn visit_rule(cluster: &ClusterState, group: &Group, permit_held: Option<&Permit
         {
             VisitRule::Off
         }
-        Some(it) if it.skips_error_guard || group.policy.error_guard_off => VisitRule::Warns,
+        Some(it) if it.skips_error_guard || !group.document.policy.error_guard => VisitRule::Warns,
         Some(_) => VisitRule::Decides,
         None => VisitRule::Off,
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId};
 use baton_base::time::Instant;
-use baton_document::definition::ServiceLayout;
+use baton_document::stored::StoredDocument;
 use baton_rollout::group::state::Group;
 use baton_rollout::state::ClusterState;
 
@@ -24,7 +24,7 @@ const NON_VOTER_WAVES_MAX: usize = 6;
 #[derive(Clone, Debug, Default)]
 pub struct ReloadQueue {
     /// The layouts as last seen.
-    layouts: BTreeMap<GroupName, ServiceLayout>,
+    layouts: BTreeMap<GroupName, StoredDocument>,
     /// The members of earlier waves, with the incarnation that each had at the change.
     earlier_members: BTreeMap<NodeId, Incarnation>,
     deadline: Instant,
@@ -37,8 +37,7 @@ impl ReloadQueue {
         let incarnation = |member| Some(cluster.members().get(&member)?.incarnation);
         let groups = cluster.groups().iter().filter(|(_, group)| group.members.contains_key(&node));
         for (name, group) in groups {
-            let layout =
-                group.settings.definition.as_ref().map(|it| it.layout.clone()).unwrap_or_default();
+            let layout = group.document.layout();
             if self.layouts.insert(name.clone(), layout.clone()).is_some_and(|old| old != layout) {
                 let waves = waves(cluster, group);
                 let earlier = Vec::from_iter(waves.iter().take_while(|wave| !wave.contains(&node)));

@@ -200,13 +200,13 @@ pub fn allowed_ports(
     if let Some(local_member) = cluster
         .groups()
         .get(group)
-        .filter(|it| it.external_balancer().is_some())
+        .filter(|it| it.has_external_balancer())
         .and_then(|it| it.members.get(&balancer))
     {
         return vec![local_member.ports];
     }
-    let definition = cluster.groups().get(group).and_then(|it| it.settings.definition.as_ref());
-    let layout = definition.filter(|it| it.balancers.contains(&balancer)).map(|it| &it.layout);
+    let layout =
+        cluster.groups().get(group).filter(|it| it.lists_balancer(balancer)).map(|it| &it.document);
     // A server's two slots change their ports one at a time, so allow every mix of old and new
     // ports.
     let known_ports = Vec::from_iter(

@@ -3,16 +3,19 @@
 //!
 //! - [`policy`] and [`site`]: its tables; [`activation`]: its directory and command
 //! - [`values`]: parsing of their values; `text`: TOML and diffs
-//! - [`definition`]: the form in which the log stores it; [`balancer_rules`]: what its balancers
-//!   demand
+//! - [`stored`]: the document in the log; [`stored_v7`]: its bytes; [`checks`]: which keys fit
+//!   together
 
 pub mod activation;
-pub mod balancer_rules;
-pub mod definition;
+pub mod checks;
+pub mod domains;
+pub mod kind;
 pub mod policy;
 pub mod ports;
 mod serde_readable;
 pub mod site;
+pub mod stored;
+pub mod stored_v7;
 pub mod text;
 pub mod values;
 
@@ -21,15 +24,15 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::activation::Activation;
-use crate::definition::{GroupDomains, GroupKind};
-use crate::policy::PolicyTable;
+use crate::domains::GroupDomains;
+use crate::kind::GroupKind;
+use crate::policy::Policy;
 use crate::site::SiteSettings;
-use crate::values::{list, one, optional};
-use baton_base::id::{GroupName, NodeId, NodeName};
+use crate::stored::StoredDocument;
+use crate::values::{ConfigValue, list, one, optional};
+use baton_base::id::{GroupName, NodeName};
 use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
 use baton_traffic::site::domain::Domain;
-use definition::{BuildLocation, GroupDefinition};
-use policy::Policy;
 
 /// Default port of the nginx that each server runs behind an external balancer.
 pub const DEFAULT_FRONT_PORT: u16 = 80;
@@ -37,22 +40,29 @@ pub const DEFAULT_FRONT_PORT: u16 = 80;
 /// Settings of a group. A key that is left out has its default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(
+    deny_unknown_fields,
+    bound(deserialize = "Server: ConfigValue + Deserialize<'de>, Name: Deserialize<'de>")
+)]
 #[cfg_attr(feature = "schemas", schemars(rename = "Document"))]
-pub struct GroupDocument {
+#[cfg_attr(
+    feature = "schemas",
+    schemars(bound = "Server: schemars::JsonSchema + Serialize, Name: schemars::JsonSchema")
+)]
+pub struct GroupDocument<Server: Ord = NodeName, Name = GroupName> {
     /// Name of the group.
-    pub name: GroupName,
+    pub name: Name,
     /// Number of the group's changes when this text was printed. With it, `--yes` overwrites nobody's later change.
     pub generation: Option<u64>,
     /// Servers that run the service, besides those that have joined by a token or by their `node.toml`.
     #[serde(default, deserialize_with = "list")]
-    pub servers: BTreeSet<NodeName>,
+    pub servers: BTreeSet<Server>,
     /// Servers whose nginx or HAProxy sends users to the group.
     #[serde(default, deserialize_with = "list")]
-    pub balancers: BTreeSet<NodeName>,
+    pub balancers: BTreeSet<Server>,
     /// Server that builds the releases.
     #[serde(default, deserialize_with = "optional")]
-    pub builder: Option<NodeName>,
+    pub builder: Option<Server>,
     /// Programs that run the releases, unless these are plain processes.
     #[serde(default, deserialize_with = "optional")]
     pub kind: Option<GroupKind>,
@@ -107,69 +117,45 @@ pub struct GroupDocument {
     pub site: SiteSettings,
     /// Rules for rollouts.
     #[serde(default)]
-    pub policy: PolicyTable,
+    pub policy: Policy,
 }
 
 impl GroupDocument {
     /// Returns a document with all defaults.
     pub fn new(name: &GroupName) -> Self {
-        let (definition, policy) = Default::default();
-        let document = Self::from_parts(name, definition, &policy, |_| BTreeSet::new());
-        Self { generation: Some(0), policy: PolicyTable::default(), ..document }
+        Self { generation: Some(0), ..StoredDocument::default().to_named(name, |_| None) }
+    }
+}
+
+impl<Server: Ord, Name> GroupDocument<Server, Name> {
+    /// Returns the document with other names. It leaves out a server for which `rename` has none.
+    pub fn map<S: Ord, N>(
+        self,
+        name: N,
+        rename: impl Fn(&Server) -> Option<S>,
+    ) -> GroupDocument<S, N> {
+        macro_rules! with_keys {
+            ($($key:ident)+) => {
+                GroupDocument {
+                    name,
+                    servers: self.servers.iter().filter_map(&rename).collect(),
+                    balancers: self.balancers.iter().filter_map(&rename).collect(),
+                    builder: self.builder.as_ref().and_then(&rename),
+                    $($key: self.$key),+
+                }
+            };
+        }
+        with_keys!(generation kind port second_port directory activate check owner persist
+            separate_files disposable intended domains own_certificate behind front_port site policy)
     }
 
-    /// Returns the document for what the log stores, without a generation.
-    pub fn from_parts(
-        name: &GroupName,
-        definition: GroupDefinition,
-        policy: &Policy,
-        names_of: impl Fn(&BTreeSet<NodeId>) -> BTreeSet<NodeName>,
-    ) -> Self {
-        let GroupDefinition {
-            layout,
-            servers,
-            balancers,
-            builder,
-            domains,
-            external_balancer: behind,
-            disposable_paths: disposable,
-            site,
-            activation,
-            intended,
-        } = definition;
-        let domains = domains.unwrap_or_default();
-        Self {
-            name: name.clone(),
-            generation: None,
-            servers: names_of(&servers),
-            balancers: names_of(&balancers),
-            builder: match builder {
-                Some(BuildLocation::Server(node)) => names_of(&[node].into()).pop_first(),
-                Some(BuildLocation::Any) | None => None,
-            },
-            kind: layout.kind,
-            port: layout.port,
-            second_port: layout.second_port,
-            directory: activation.directory,
-            activate: activation.command,
-            check: activation.check,
-            owner: activation.owner,
-            persist: layout.persist,
-            separate_files: layout.separate_files == Some(true),
-            disposable: disposable.unwrap_or_default(),
-            intended,
-            own_certificate: domains.has_own_certificate && !domains.names.is_empty(),
-            domains: domains.names,
-            front_port: behind.as_ref().map(|behind| behind.port),
-            behind: behind.map(|behind| behind.networks).unwrap_or_default(),
-            site,
-            policy: policy.into(),
-        }
+    pub fn has_external_balancer(&self) -> bool {
+        !self.behind.is_empty()
     }
 
     /// Returns the external balancer, if there is one.
     pub fn external_balancer(&self) -> Option<ExternalBalancer> {
-        (!self.behind.is_empty()).then(|| ExternalBalancer {
+        self.has_external_balancer().then(|| ExternalBalancer {
             networks: self.behind.clone(),
             port: self.front_port.unwrap_or(DEFAULT_FRONT_PORT),
         })

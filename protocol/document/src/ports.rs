@@ -1,7 +1,7 @@
 //! Changing the ports of a group that is in service (rule Ports of `docs/safety.md`). Each of a
 //! server's two slots keeps its port until no traffic depends on it.
 
-use crate::definition::ServiceLayout;
+use crate::stored::StoredDocument;
 use baton_base::slot::Slot;
 use baton_traffic::balancer::external::IpNetwork;
 use baton_traffic::balancer::ports::Ports;
@@ -11,7 +11,14 @@ pub fn slot_ports(ports: Ports) -> [Option<u16>; 2] {
     [ports.service, ports.for_slot(Slot::Second).filter(|_| ports.has_second_port())]
 }
 
-impl ServiceLayout {
+impl StoredDocument {
+    /// Returns whether changing from `self` to `next` moves or removes a port.
+    pub fn loses_port(&self, next: &Self) -> bool {
+        [(self.port, next.port), (self.second_port, next.second_port)]
+            .iter()
+            .any(|(old, new)| old.is_some() && old != new)
+    }
+
     /// Returns, for each slot, whether it must give up its port in `current_ports`. `is_fixed`
     /// marks the ports that `node.toml` sets, which never move.
     pub fn moving_slots(&self, current_ports: Ports, is_fixed: [bool; 2]) -> [bool; 2] {
@@ -25,7 +32,8 @@ impl ServiceLayout {
 
     /// Lets a slot keep its port in `current_ports`.
     pub fn keep_port(&mut self, slot: Slot, current_ports: Ports) {
-        *slot.pick([&mut self.port, &mut self.second_port]) = slot.pick(slot_ports(current_ports));
+        *slot.pick([&mut self.keys.port, &mut self.keys.second_port]) =
+            slot.pick(slot_ports(current_ports));
     }
 }
 

@@ -8,6 +8,10 @@ use core::time::Duration;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::policy::absence::AbsentAfter;
+use crate::values::{ConfigDuration, one};
+use baton_spec::time_zone::TimeZone;
+
 /// Serializes a value through `Display` and `FromStr`.
 pub(crate) mod text {
     use super::*;
@@ -58,4 +62,30 @@ pub(crate) mod milliseconds {
         }
         Ok(Option::<u64>::deserialize(deserializer)?.map(Duration::from_millis))
     }
+}
+
+/// Defines a module for `#[serde(with)]` that writes a key of a document as text.
+macro_rules! text_key {
+    ($($name:ident: $value:ty, $write:expr, $read:expr;)+) => {$(
+        pub(crate) mod $name {
+            use super::*;
+
+            pub(crate) fn serialize<S: Serializer>(value: &$value, output: S) -> Result<S::Ok, S::Error> {
+                let write: fn(&$value) -> String = $write;
+                write(value).serialize(output)
+            }
+
+            pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<$value, D::Error> {
+                one(input).map($read)
+            }
+        }
+    )+};
+}
+
+text_key! {
+    time: Duration, |time| ConfigDuration(*time).into(), |ConfigDuration(time)| time;
+    zone_name: TimeZone, |zone| zone.name.clone(), TimeZone::named;
+    absence: AbsentAfter,
+        |it| it.duration().map_or_else(|| "never".to_owned(), |time| ConfigDuration(time).into()),
+        core::convert::identity;
 }

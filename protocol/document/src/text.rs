@@ -2,7 +2,7 @@
 //! documents.
 
 use core::fmt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
@@ -56,13 +56,26 @@ impl GroupDocument {
         let keys = before.keys().chain(after.keys()).collect_set();
         let pairs = keys.into_iter().map(|key| KeyDifference {
             key: key.clone(),
-            before: before.get(key).cloned(),
-            after: after.get(key).cloned(),
+            before: before.get(key).map(Value::to_string),
+            after: after.get(key).map(Value::to_string),
         });
         pairs.filter(|key| key.before != key.after).collect()
     }
 
-    fn flattened_values(&self) -> BTreeMap<String, String> {
+    /// Returns the keys whose change since `seen` would be undone or overwritten by `after`. Two
+    /// admins can add to the same list, or change different keys.
+    pub fn overwritten_keys(&self, seen: &Self, after: &Self) -> BTreeSet<String> {
+        let [seen, current, after] = [seen, self, after].map(|document| {
+            let items = document.flattened_values().into_iter().flat_map(|(key, value)| {
+                let items = value.as_array().cloned().unwrap_or_else(|| vec![value]);
+                items.into_iter().map(move |item| (key.clone(), item.to_string()))
+            });
+            items.collect_set()
+        });
+        (&(&seen ^ &current) & &(&current ^ &after)).into_iter().map(|(key, _)| key).collect_set()
+    }
+
+    fn flattened_values(&self) -> BTreeMap<String, Value> {
         let root_table =
             Table::try_from(Self { generation: None, ..self.clone() }).unwrap_or_default();
         let entries = root_table.into_iter().flat_map(|(name, value)| match value {
@@ -71,6 +84,37 @@ impl GroupDocument {
             }
             value => vec![(name, value)],
         });
-        entries.map(|(key, value)| (key, value.to_string())).collect_map()
+        entries.collect_map()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn overwritten(texts: [&str; 3]) -> Vec<String> {
+        let [seen, current, after] =
+            texts.map(|text| GroupDocument::from_toml(&format!("name = 'web'\n{text}")).unwrap());
+        Vec::from_iter(current.overwritten_keys(&seen, &after))
+    }
+
+    #[test]
+    fn other_key_and_further_item_overwrite_nothing() {
+        assert!(overwritten(["", "port = 1", "port = 1\npolicy.soak = '1m'"]).is_empty());
+        assert!(overwritten(["", "servers = 'a'", "servers = 'a,b'"]).is_empty());
+        assert!(overwritten(["", "port = 1", "port = 1"]).is_empty());
+    }
+
+    #[test]
+    fn other_value_and_undone_change_overwrite() {
+        assert_eq!(
+            overwritten(["", "directory = '/srv/a'", "directory = '/srv/b'"]),
+            ["directory"]
+        );
+        assert_eq!(overwritten(["", "policy.soak = '1m'", ""]), ["policy.soak"]);
+        assert_eq!(
+            overwritten(["servers = 'a,b'", "servers = 'a'", "servers = 'a,b'"]),
+            ["servers"]
+        );
     }
 }

@@ -9,7 +9,8 @@ use serde::de::{Error as _, IntoDeserializer as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Value;
 
-use crate::definition::GroupKind;
+use crate::kind::GroupKind;
+use crate::policy::absence::AbsentAfter;
 use crate::policy::cap::Cap;
 use crate::policy::freeze::FreezeWindow;
 use crate::policy::{OnFailure, RolloutStrategy, ZonePolicy};
@@ -55,6 +56,15 @@ fn parse_enum<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, serde::de::
 impl ConfigValue for String {
     fn parse_value(text: &str) -> Result<Self, String> {
         Ok(text.to_owned())
+    }
+}
+
+impl ConfigValue for AbsentAfter {
+    fn parse_value(text: &str) -> Result<Self, String> {
+        match text.eq_ignore_ascii_case("never") {
+            true => Ok(Self::Never),
+            false => ConfigDuration::parse_value(text).map(|time| Self::Silence(time.0)),
+        }
     }
 }
 

@@ -86,7 +86,7 @@ impl AlarmCheck<'_> {
         let status @ GroupStatus { group, .. } = self.status;
         let service = Service {
             now: second(status.now),
-            history: status.requests().filter(|_| !group.policy.error_guard_off)?,
+            history: status.requests().filter(|_| group.document.policy.error_guard)?,
             from_second: first_second_after(status.outage()?.shared_at),
             running,
             stable: group.stable.map(|it| group.deployment(it)),

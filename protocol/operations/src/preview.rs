@@ -13,7 +13,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::slot::Slot;
 use baton_document::GroupDocument;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_document::policy::RolloutStrategy;
 use baton_document::ports::slot_ports;
 use baton_document::text::KeyDifference;
@@ -153,13 +153,11 @@ pub fn preview(
 ) -> Result<ChangePreview, CommandRejection> {
     cluster.check_change(replacement)?;
     let (name, group) = (&replacement.group, cluster.group_or_default(&replacement.group));
-    let (old_document, new_document) = (
-        cluster.document(name),
-        cluster.build_document(name, &replacement.definition, &replacement.policy),
-    );
+    let (old_document, new_document) =
+        (cluster.document(name), cluster.with_names(name, &replacement.document));
     let (edits, creates) = (&group.settings.edits, !cluster.groups().contains_key(name));
     let removed_servers =
-        &(&group.desired_definition().servers | &edits.leaving) - &replacement.definition.servers;
+        &(&group.document.servers | &edits.leaving) - &replacement.document.servers;
     let staying_members = group.members.iter().filter(|(node, _)| !removed_servers.contains(node));
     let servers_where = |holds: fn(&ServerPreflight) -> bool| {
         cluster.names_of(responses.iter().filter(|(_, it)| holds(it)).map(|(node, _)| node))
@@ -279,7 +277,7 @@ fn unlike_servers(
     let is_bare = |node: &&NodeId| {
         !group.members.contains_key(node) && responses.get(node).is_some_and(|it| it.lacks_table)
     };
-    let bare_servers = cluster.names_of(replacement.definition.servers.iter().filter(is_bare));
+    let bare_servers = cluster.names_of(replacement.document.servers.iter().filter(is_bare));
     bare_servers.into_iter().map(|server| (server, model.clone())).collect_map()
 }
 
@@ -298,8 +296,7 @@ fn removals(
     let moves_to_container = group.stable.is_some()
         && old_document.kind.is_none()
         && new_document.kind.is_some_and(|kind| !kind.is_site());
-    let taken_domains =
-        cluster.domains_of_other_groups(&replacement.group, &replacement.definition);
+    let taken_domains = cluster.domains_of_other_groups(&replacement.group, &replacement.document);
     (old_document.servers.difference(&new_document.servers).cloned().map(RemovedItem::Server))
         .chain(
             old_document
@@ -456,8 +453,8 @@ fn check_feasible(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_document::policy::PolicyChange;
-    use baton_rollout::log::command::ClusterCommand;
+    use baton_document::stored_v7::PolicyChange;
+
     use baton_rollout::tests::documents::{SHOP, read};
     use baton_rollout::tests::{TestCluster, node};
     use std::time::Duration;
@@ -481,14 +478,7 @@ mod tests {
         }
         let late = mesh.replacement_for(&file).unwrap();
         let change = PolicyChange { soak: Some(Duration::from_secs(1)), ..PolicyChange::default() };
-        mesh.submit_ok(
-            1,
-            ClusterCommand::SetGroup {
-                group: mesh.group.clone(),
-                change,
-                person: "bob".to_owned(),
-            },
-        );
+        mesh.submit_ok(1, mesh.policy_command(&mesh.group, change));
         assert!(overwrites(&mesh, &file));
         assert!(matches!(mesh.submit_replacement(&late), Err(CommandRejection::Stale(_))));
     }

@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use baton_document::definition::{GroupDefinition, GroupDomains, GroupKind};
+use baton_document::domains::GroupDomains;
+use baton_document::kind::GroupKind;
+use baton_document::stored::StoredDocument;
 use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,17 +145,17 @@ impl ProxyChain {
     }
 }
 
-impl From<&GroupDefinition> for ProxyChain {
-    fn from(definition: &GroupDefinition) -> Self {
+impl From<&StoredDocument> for ProxyChain {
+    fn from(document: &StoredDocument) -> Self {
         Self {
-            cdn: definition.site.cdn.clone(),
+            cdn: document.site.cdn.clone(),
             balancer: ChainBalancer::new(
-                definition.external_balancer.as_ref(),
-                definition.domains.as_ref(),
-                definition.site.default_server,
+                document.external_balancer().as_ref(),
+                Some(&document.served_domains()),
+                document.site.default_server,
             ),
-            kind: definition.layout.kind,
-            port: definition.layout.port,
+            kind: document.kind,
+            port: document.port,
         }
     }
 }

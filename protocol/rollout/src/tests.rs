@@ -34,7 +34,7 @@ use baton_base::id::{
 };
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
 use baton_mesh::trust;
@@ -147,14 +147,26 @@ impl TestCluster {
         }
         let max_unavailable = Some(cap.parse().unwrap());
         let change = PolicyChange { max_unavailable, ..PolicyChange::default() };
-        let person = String::new();
-        mesh.submit_ok(1, ClusterCommand::SetGroup { group: group.clone(), change, person });
+        mesh.submit_ok(1, mesh.policy_command(&group, change));
         mesh.roll_out(old);
         let done = Decision { verdict: Some(RolloutVerdict::Done), ..mesh.decision() };
         mesh.submit_ok(1, ClusterCommand::Decide(done));
         mesh.roll_out(new);
         mesh.new_release = new;
         mesh
+    }
+
+    /// Returns the command that applies `change` to the current document of a group.
+    pub fn policy_command(&self, group: &GroupName, change: PolicyChange) -> ClusterCommand {
+        let (mut document, service) = (self.cluster.document(group), change.service.clone());
+        document.policy = change.applied_to(document.policy);
+        let (generation, zone) = (document.generation.take(), document.policy.time_zone.clone());
+        let command = self.cluster.replace_command(
+            (&document, generation.unwrap()),
+            |_| Ok(zone),
+            String::new(),
+        );
+        crate::settings::command::ReplaceDocument { service, ..command.unwrap() }.into()
     }
 
     pub fn leave(&mut self, number: u8) {

@@ -25,6 +25,11 @@ impl Default for TimeZone {
 }
 
 impl TimeZone {
+    /// Returns a zone as a document names it. A daemon looks up its rule before it stores the zone.
+    pub fn named(name: String) -> Self {
+        Self { name, ..Self::default() }
+    }
+
     /// Returns whether the rule can be applied, and both texts are short.
     pub fn is_valid(&self) -> bool {
         self.name.len().max(self.rule.len()) <= NAME_BYTES_MAX

@@ -8,20 +8,17 @@ use crate::node::Node;
 use baton_base::id::GroupName;
 use baton_base::slot::Slot;
 use baton_base::time::Instant;
-use baton_document::definition::LocalDefinition;
+use baton_document::stored::LocalDefinition;
 use baton_rollout::log::command::ClusterCommand;
 
 impl Node {
     /// Returns for each slot of a group whether it must move to another port.
     pub(super) fn moving_slots(&self, name: &GroupName) -> [bool; 2] {
-        let definition =
-            self.cluster().groups().get(name).and_then(|group| group.settings.definition.as_ref());
+        let group = self.cluster().groups().get(name).filter(|group| group.is_defined);
         let fixed_ports = self.config.fixed_ports.get(name).copied().unwrap_or_default();
-        definition
+        group
             .zip(self.config.groups.get(name))
-            .map(|(definition, current_ports)| {
-                definition.layout.moving_slots(*current_ports, fixed_ports)
-            })
+            .map(|(group, current_ports)| group.document.moving_slots(*current_ports, fixed_ports))
             .unwrap_or_default()
     }
 

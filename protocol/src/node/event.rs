@@ -25,8 +25,6 @@ use baton_base::id::{
 use baton_base::level::Level;
 use baton_base::slot::InstanceName;
 use baton_base::time::UnixTime;
-use baton_document::definition::{BuildLocation, GroupDomains, ServiceLayout};
-use baton_document::policy::PolicyChange;
 use baton_guard::gates::GateResult;
 use baton_mesh::membership::{ConnectionCommand, ConnectionEvent, NodeAddress};
 use baton_mesh::signed_header::SignedHeader;
@@ -206,25 +204,6 @@ pub enum NodeDiagnostic {
 pub enum Operation {
     /// Submits one of the commands that apply a group's document.
     EditGroup(Box<baton_rollout::log::command::ClusterCommand>),
-    /// Defines a group, or adds to its definition.
-    DefineGroup {
-        group: GroupName,
-        /// Ports and paths of its service.
-        layout: ServiceLayout,
-        /// Servers to add.
-        servers: Vec<NodeName>,
-        /// Balancer servers to add.
-        balancers: Vec<NodeName>,
-        /// Where the group's builds run from now on.
-        builder: Option<BuildLocation<NodeName>>,
-        /// Domains that replace the current ones.
-        domains: Option<GroupDomains>,
-        /// External balancer that replaces the current one.
-        external_balancer: Option<baton_traffic::balancer::external::ExternalBalancer>,
-        /// Further paths in containers whose databases may be discarded; an empty set revokes all.
-        disposable_paths: Option<std::collections::BTreeSet<String>>,
-        person: String,
-    },
     /// Declare that the balancer on an unreachable node is switched off.
     BalancerOff {
         /// Node that runs the balancer.
@@ -245,13 +224,6 @@ pub enum Operation {
     SetSnippets(SnippetsCommand),
     /// Reports whether a new server is consistent with the others, and so may start.
     ReportConsistency(ConsistencyReport),
-    /// Set a group's policy, and create the group if it does not exist.
-    SetGroup {
-        group: GroupName,
-        /// Settings to change.
-        change: PolicyChange,
-        person: String,
-    },
     /// Register a release of the store in the log. The release spreads in any case.
     Register { header: SignedHeader },
     /// Let a group fetch a release ahead of its rollout.

@@ -10,11 +10,9 @@ use baton_base::id::{Generation, GroupName, NodeId, NodeName, ReleaseId, Request
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_document::definition::{BuildLocation, GroupDefinition};
 use baton_mesh::trust::credential::Signer;
 use baton_problem::Problem;
 use baton_problem::fix::{Fix, ShellContext, explain};
-use baton_rollout::group::definition::DefineGroup;
 use baton_rollout::group::removal::GroupRemoval;
 use baton_rollout::group::state::Group;
 use baton_rollout::log::apply::AppliedEntry;
@@ -95,47 +93,6 @@ impl Node {
             Operation::EditGroup(command) => *command,
             Operation::Prefetch(command) => ClusterCommand::Prefetch(command),
             Operation::RemoveRelease(command) => ClusterCommand::RemoveRelease(command),
-            Operation::SetGroup { group, change, person } => {
-                ClusterCommand::SetGroup { group, change, person }
-            }
-            Operation::DefineGroup {
-                group,
-                layout,
-                servers,
-                balancers,
-                builder,
-                domains,
-                external_balancer,
-                disposable_paths: disposable,
-                person,
-            } => {
-                let resolve_names = |names: &[NodeName]| {
-                    names.iter().map(|it| self.resolve_name(it)).collect::<Result<_, _>>()
-                };
-                let builder = match builder {
-                    Some(BuildLocation::Server(name)) => {
-                        Some(BuildLocation::Server(self.resolve_name(&name)?))
-                    }
-                    Some(BuildLocation::Any) => Some(BuildLocation::Any),
-                    None => None,
-                };
-                let (servers, balancers) = (resolve_names(&servers)?, resolve_names(&balancers)?);
-                let additions = GroupDefinition {
-                    layout,
-                    servers,
-                    balancers,
-                    builder,
-                    domains,
-                    external_balancer,
-                    disposable_paths: disposable,
-                    ..GroupDefinition::default()
-                };
-                ClusterCommand::Settings(SettingsCommand::Define(DefineGroup {
-                    group,
-                    added: additions,
-                    person,
-                }))
-            }
             Operation::BalancerOff { node, person } => {
                 let removed_holder = self.cluster().removed_lease_holder(node.as_str());
                 let node = removed_holder.map_or_else(|| self.resolve_name(&node), Ok)?;

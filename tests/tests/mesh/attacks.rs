@@ -6,7 +6,7 @@ use std::time::Duration;
 use baton_base::codec;
 use baton_base::id::{Incarnation, LogIndex, MeshId, NodeId, Round, Sequence, Term};
 use baton_base::time::UnixTime;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
@@ -82,7 +82,11 @@ fn header(version: &str, sequence: u64) -> Header {
 fn set_soak(seconds: u64) -> ClusterCommand {
     let change =
         PolicyChange { soak: Some(Duration::from_secs(seconds)), ..PolicyChange::default() };
-    ClusterCommand::SetGroup { group: "web".parse().unwrap(), change, person: String::new() }
+    ClusterCommand::SetGroupV7(baton_rollout::group::stored_v7::SetGroup {
+        group: "web".parse().unwrap(),
+        change,
+        person: String::new(),
+    })
 }
 
 fn soak(mesh: &TestMesh) -> u64 {

@@ -53,8 +53,8 @@ pub struct GroupChange {
     pub source: ChangeSource,
     pub options: DocumentOptions,
     pub approval: ApprovalOptions,
-    /// Generation of the document whose change the admin has seen.
-    pub seen_generation: Option<u64>,
+    /// The document for which the change was shown, and the servers were provisioned.
+    pub seen: Option<GroupDocument>,
 }
 
 /// The document before and after a change, with a preview of the change's effects.
@@ -72,7 +72,7 @@ impl GroupChange {
         options: DocumentOptions,
         approval: ApprovalOptions,
     ) -> Self {
-        Self { group, source, options, approval, seen_generation: None }
+        Self { group, source, options, approval, seen: None }
     }
 
     pub fn is_file(&self) -> bool {

@@ -79,6 +79,7 @@ impl GroupChange {
         proposal: &ChangeProposal,
         snippets: Option<&ConfigSnippets>,
     ) -> Result<ProvisionConfirmation, CommandError> {
+        self.seen = Some(proposal.before.clone());
         let (preview, confirm_options) = (&proposal.preview, &self.approval.consent.given);
         let is_implicit = |removal: &RemovedItem| {
             !matches!(removal, RemovedItem::Domain(_) | RemovedItem::Path(_))
@@ -95,7 +96,6 @@ impl GroupChange {
                     .iter()
                     .for_each(|removal| eprint_line(&format!("warning: {removal}")));
             }
-            self.seen_generation = self.is_file().then_some(proposal.generation);
             return Ok(confirm_options.confirmation(snippets));
         }
         eprint_line(&proposal.describe());
@@ -107,7 +107,6 @@ impl GroupChange {
                 "nothing was changed, because --yes alone takes nothing away. If the lines above are right, add --allow-removal",
             ));
         }
-        self.seen_generation = Some(proposal.generation);
         Ok(confirm_options.confirmation(snippets).with_prompt())
     }
 }

@@ -9,7 +9,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_document::GroupDocument;
 use baton_document::activation::{Activation, normalize_directory};
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_document::policy::KEEP_MAX;
 use baton_document::values::{ByteSize, ConfigDuration, ConfigValue, normalize_persist_path};
 use baton_traffic::balancer::external::IpNetwork;
@@ -216,7 +216,7 @@ impl DocumentOptions {
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
         match self.keep {
             Some(Keep::Releases(count)) => document.policy.keep_releases = Some(count),
-            Some(Keep::Blue(time)) => document.policy.keep = ConfigDuration(time),
+            Some(Keep::Blue(time)) => document.policy.keep = time,
             None => {}
         }
         document.directory = self.activation().directory.or(document.directory.take());

@@ -7,8 +7,7 @@ use baton_base::id::GateName;
 use baton_document::policy::absence::{ABSENT_AFTER_MIN, AbsentAfter};
 use baton_document::policy::cap::Cap;
 use baton_document::policy::freeze::FreezeWindow;
-use baton_document::policy::{OnFailure, Policy, PolicyTable, RolloutStrategy, ZonePolicy};
-use baton_document::values::ConfigDuration;
+use baton_document::policy::{OnFailure, Policy, RolloutStrategy, ZonePolicy};
 use baton_files::time_zone;
 use baton_spec::time_zone::TimeZone;
 use clap::builder::{BoolishValueParser, PossibleValue};
@@ -81,24 +80,27 @@ pub struct PolicyOptions {
 
 impl PolicyOptions {
     /// Returns `table` with the values of the options that are given.
-    pub fn applied_to(&self, table: PolicyTable) -> Result<PolicyTable, CommandError> {
+    pub fn applied_to(&self, table: Policy) -> Result<Policy, CommandError> {
         let stages = self.stages.as_deref().map(percentages).transpose();
         let stages =
             stages.map_err(|reason| CommandError::refused(format!("--stages: {reason}")))?;
-        let table = PolicyTable {
+        let table = Policy {
             max_unavailable: self.max_unavailable.or(table.max_unavailable),
-            min_healthy: self.min_healthy.map_or(table.min_healthy, ConfigDuration),
+            min_healthy: self.min_healthy.unwrap_or(table.min_healthy),
             allow_unproven: self.allow_unproven.unwrap_or(table.allow_unproven),
             strategy: self.strategy.unwrap_or(table.strategy),
             stages: stages.unwrap_or(table.stages),
-            soak: self.soak.map_or(table.soak, ConfigDuration),
+            soak: self.soak.unwrap_or(table.soak),
             gates: self.gates.clone().map_or(table.gates, normalize_gates),
             on_failure: self.on_failure.unwrap_or(table.on_failure),
             freeze: self.freeze.as_deref().map_or(Ok(table.freeze), parse_windows)?,
-            time_zone: self.time_zone.clone().map_or(table.time_zone, |zone| zone.name),
+            time_zone: self
+                .time_zone
+                .clone()
+                .map_or(table.time_zone, |it| TimeZone::named(it.name)),
             jobs: self.jobs.unwrap_or(table.jobs),
             error_guard: self.error_guard.unwrap_or(table.error_guard),
-            watch: self.watch.map_or(table.watch, ConfigDuration),
+            watch: self.watch.unwrap_or(table.watch),
             absent_after: self.absent_after.unwrap_or(table.absent_after),
             zones: self.zones.unwrap_or(table.zones),
             allow_half: self.allow_half.unwrap_or(table.allow_half),
@@ -106,10 +108,9 @@ impl PolicyOptions {
             ..table
         };
         let Some(share) = self.canary else { return Ok(table) };
-        let Policy { strategy, stages, gates, .. } =
-            table.to_policy(TimeZone::default()).with_canary(share);
-        let gates = if self.gates.is_some() { table.gates.clone() } else { gates };
-        Ok(PolicyTable { strategy, stages, gates, ..table })
+        let gates = self.gates.is_some().then(|| table.gates.clone());
+        let table = table.with_canary(share);
+        Ok(Policy { gates: gates.unwrap_or(table.gates), ..table })
     }
 }
 

@@ -11,7 +11,7 @@ use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_document::GroupDocument;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_operations::preview::RemovedItem;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_traffic::site::snippets::ConfigSnippets;
@@ -136,7 +136,7 @@ impl GroupChange {
         let mut confirmation =
             self.prepare_confirmation(&proposal, snippets.as_ref())?.accepting(&given_activation);
         if proposal.generation > 0 {
-            confirmation.pin_generation(globals.client(), group, proposal.generation);
+            confirmation.pin_document(globals.client(), before);
         }
         let new_builder_host = new_builder_host.or_else(|| {
             after

@@ -13,7 +13,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ServiceName};
 use baton_base::time::UnixTime;
 use baton_document::policy::freeze::FreezeWindow;
-use baton_document::policy::{PolicyTable, RolloutStrategy};
+use baton_document::policy::{Policy, RolloutStrategy};
 use baton_document::values::normalize_persist_path;
 use baton_spec::time_zone::TimeZone;
 
@@ -94,7 +94,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
     reject_unknown_group(globals, &group).await?;
     let policy = arguments.policy;
     // This also refuses wrong values before anything is changed.
-    let freeze = policy.applied_to(PolicyTable::default())?.freeze;
+    let freeze = policy.applied_to(Policy::default())?.freeze;
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
     let removed_paths =

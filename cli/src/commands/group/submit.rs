@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 
 use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
-use baton_api::exit::CommandError;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
-use baton_api::request::{AdminRequest, GroupRequest};
+use baton_api::request::AdminRequest;
 use baton_api::settings::{SettingsRequest, SettingsView};
 use baton_api::shell::suggest;
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_document::GroupDocument;
-use baton_document::definition::GroupKind;
-use baton_document::policy::PolicyChange;
+use baton_document::kind::GroupKind;
 use baton_operations::preview::ChangePreview;
 use baton_provision::document::{self, retry_conflicts};
 
@@ -43,17 +42,11 @@ impl GroupChange {
     pub async fn submit(&self, globals: &GlobalOptions) -> Result<AppliedChange, CommandError> {
         let (group, options, client) = (&self.group, &self.options, globals.client());
         let view = fetch_group(globals, group).await.ok();
-        // The service is not part of the document. Change it first, so that a rejection leaves the
-        // group unchanged.
-        if let ChangeSource::Set { service: service @ Some(_), .. } = &self.source {
-            let change = PolicyChange { service: service.clone(), ..PolicyChange::default() };
-            client.set_group(group, &GroupRequest { change, person: user_name() }).await?;
-        }
         let proposal = retry_conflicts(|| async {
             let DocumentView { document: before, generation, .. } = client.document(group).await?;
             let after = self.apply_to(&before)?;
             check_frontend(view.as_ref(), &before, &after)?;
-            let generation = self.seen_generation.unwrap_or(generation);
+            self.check_unchanged(&before, &after)?;
             self.replace_document(globals, before, after, generation).await
         })
         .await?;
@@ -167,6 +160,25 @@ impl GroupChange {
         })
     }
 
+    /// Refuses to overwrite what another admin has changed since this command showed its effect.
+    fn check_unchanged(
+        &self,
+        before: &GroupDocument,
+        after: &GroupDocument,
+    ) -> Result<(), CommandError> {
+        let Some(key) =
+            self.seen.as_ref().and_then(|it| before.overwritten_keys(it, after).pop_first())
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "someone has changed {key} of {} meanwhile, and the group keeps that value: {}",
+            self.group,
+            suggest(Fix::audit())
+        );
+        Err(CommandError { exit: Exit::Conflict, message })
+    }
+
     async fn replace_document(
         &self,
         globals: &GlobalOptions,
@@ -175,8 +187,13 @@ impl GroupChange {
         generation: u64,
     ) -> Result<ChangeProposal, CommandError> {
         let (client, group) = (globals.client(), &self.group);
+        let service = match &self.source {
+            ChangeSource::Set { service, .. } => service.clone(),
+            ChangeSource::Create | ChangeSource::File(_) => None,
+        };
         let request = |dry_run| DocumentRequest {
             dry_run,
+            service: service.clone(),
             ..DocumentRequest::preview(after.clone(), generation)
         };
         // Preview first: a file may change nothing, and a site can move to a new port only on

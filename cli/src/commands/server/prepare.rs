@@ -6,7 +6,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::SiteGrant;
 use baton_base::id::GroupName;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_provision::provisioning::external_balancer::ExternalBalancerSite;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use serde_json::json;

@@ -8,7 +8,7 @@ use baton_base::id::{
 };
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
 use baton_mesh::trust;
@@ -136,7 +136,14 @@ pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
     }
     let change =
         PolicyChange { max_unavailable: Some("1".parse().unwrap()), ..PolicyChange::default() };
-    ok(0, ClusterCommand::SetGroup { group: group.clone(), change, person: String::new() });
+    ok(
+        0,
+        ClusterCommand::SetGroupV7(baton_rollout::group::stored_v7::SetGroup {
+            group: group.clone(),
+            change,
+            person: String::new(),
+        }),
+    );
     let mut ids = RolloutIds { group, rollout: RolloutId::default(), release: old };
     roll_out(&mut cluster, &mut ids);
     let done = Decision { verdict: Some(RolloutVerdict::Done), ..ids.decision(&cluster) };

@@ -32,7 +32,7 @@ pub fn balancer(
     let members = group
         .members
         .iter()
-        .filter(|(node, _)| group.external_balancer().is_none() || **node == local_node.id());
+        .filter(|(node, _)| !group.has_external_balancer() || **node == local_node.id());
     let members = members
         .filter_map(|(node, membership)| Some((cluster.members().get(node)?, membership.ports)));
     let slots = members
@@ -54,7 +54,7 @@ pub fn balancer(
         read_here: group.watchers.contains(&local_node.id()),
         may_follow: false,
         balancer: None,
-        strategy: group.policy.strategy,
+        strategy: group.document.policy.strategy,
         state_file,
         socket,
         servers,

@@ -72,7 +72,7 @@ impl FrontendView {
         });
         let mut certificates = Vec::new();
         for domain in group.domains() {
-            let defined_balancers = group.settings.definition.iter().flat_map(|it| &it.balancers);
+            let defined_balancers = group.document.balancers.iter();
             let domain_start_index = certificates.len();
             certificates.extend(defined_balancers.map(|node| {
                 let report = balancers.certificates.get(node).map(|it| &it.report);

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use baton_base::id::{GroupName, NodeId, NodeName};
-use baton_document::definition::BuildLocation;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Rights;
 use baton_protocol::node::Node;
@@ -104,6 +103,5 @@ fn is_balancer(group: &Group, node: NodeId) -> bool {
 }
 
 fn is_builder(group: &Group, node: NodeId) -> bool {
-    group.settings.definition.as_ref().and_then(|definition| definition.builder)
-        == Some(BuildLocation::Server(node))
+    group.document.builder == Some(node)
 }

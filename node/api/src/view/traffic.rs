@@ -187,7 +187,7 @@ fn traffic_by_version(
 pub(super) fn blind_spot(group: &Group, are_requests_counted: bool) -> Option<&'static str> {
     let reasons = [
         (group.watchers.is_empty(), "no node reads its balancer"),
-        (group.policy.error_guard_off, "its error guard is off"),
+        (!group.document.policy.error_guard, "its error guard is off"),
         (!are_requests_counted, "its balancer counts no HTTP answers"),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))

@@ -19,7 +19,7 @@ use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
 use baton_base::id::{GroupName, NodeId};
-use baton_document::definition::GroupDomains;
+use baton_document::domains::GroupDomains;
 use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
 use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_document::definition::{LocalDefinition, ServiceLayout};
+use baton_document::stored::LocalDefinition;
+use baton_document::stored::StoredDocument;
 
 use super::group::{GroupConfig, RawGroupConfig};
 use super::{ConfigError, SettingSource, unit};
@@ -165,7 +166,7 @@ pub fn group_directory(data_dir: &Path, group: &GroupName) -> PathBuf {
 impl RawGroupConfig {
     /// Fills the unset values from the mesh's layout, and records which values of the layout the
     /// table overrides.
-    fn fill_in(&mut self, layout: &ServiceLayout) {
+    fn fill_in(&mut self, layout: &StoredDocument) {
         if let Some(port) = layout.port.map(|it| it.to_string())
             && *self.vars.entry("port".to_owned()).or_insert_with(|| port.clone()) != port
         {
@@ -228,12 +229,9 @@ mod tests {
                 .map(|it| it.1.to_owned())
         };
         let load = || Config::load(Some(&path), |_| None, flag).unwrap();
-        let layout = ServiceLayout {
-            port: Some(8000),
-            second_port: Some(8001),
-            persist: ["uploads".to_owned()].into(),
-            ..ServiceLayout::default()
-        };
+        let mut layout = StoredDocument::default();
+        (layout.keys.port, layout.keys.second_port) = (Some(8000), Some(8001));
+        layout.persist.insert("uploads".to_owned());
         let definitions =
             [("web".parse().unwrap(), LocalDefinition { layout, lists_this_server: is_named })]
                 .into();

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_document::site::SiteSettings;
 use baton_operations::proxy_chain::NginxHop;
 

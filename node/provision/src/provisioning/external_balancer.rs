@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_document::definition::GroupDomains;
+use baton_document::domains::GroupDomains;
 use baton_traffic::balancer::external::{ExternalBalancer, HEALTH_PATH, IpNetwork};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Warns about ports that an active ufw blocks. baton never changes the rules of an admin's firewall.
 
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_host::config::{Config, ContainerConfig};
 use baton_operations::proxy_chain::{IngressRule, IngressSource};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
-use baton_document::definition::GroupDomains;
+use baton_document::domains::GroupDomains;
 use baton_traffic::balancer::external::IpNetwork;
 use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};

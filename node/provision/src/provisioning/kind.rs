@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use baton_base::id::GroupName;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 
 use super::change::{FileOwnership, NewFile, PlanStep};
 use super::file_site::FileSite;

@@ -7,7 +7,7 @@ use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::id::GroupName;
 use baton_document::activation::Activation;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_document::site::SiteSettings;
 use baton_operations::proxy_chain::{ChainRole, IngressRule, NginxHop};
 use baton_traffic::balancer::external::IpNetwork;

@@ -10,7 +10,7 @@ use baton_balancer::domains::{SiteGrant, certbot, custom_certificate_path};
 use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
 use baton_balancer::nginx::{NginxSurvey, group_files};
 use baton_base::id::GroupName;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::{BalancerKind, activation, edit};
 use baton_host::nginx::site_settings::HopSettings;

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use baton_base::slot::Slot;
-use baton_document::definition::{GroupKind, ServiceLayout};
+use baton_document::kind::GroupKind;
+use baton_document::stored::StoredDocument;
 use serde::{Deserialize, Serialize};
 
 use super::inspection::{Change, ContainerInfo, container_names, inspect};
@@ -46,12 +47,9 @@ impl StrayFile {
     /// one.
     pub fn persist_argument(&self, kind: Option<GroupKind>) -> Option<&str> {
         self.directory.as_deref().filter(|directory| {
-            let layout = ServiceLayout {
-                persist: [(*directory).to_owned()].into(),
-                kind,
-                ..ServiceLayout::default()
-            };
-            layout.check().is_ok()
+            let mut document = StoredDocument::default();
+            (document.keys.persist, document.keys.kind) = ([(*directory).to_owned()].into(), kind);
+            document.check_layout().is_ok()
                 && !directory.contains(',')
                 && !volumes::looks_like_file(directory.as_ref())
         })

@@ -123,7 +123,7 @@ impl SelfCheck {
             let members = group
                 .members
                 .iter()
-                .filter(|(id, _)| group.external_balancer().is_none() || **id == node.id())
+                .filter(|(id, _)| !group.has_external_balancer() || **id == node.id())
                 // The balancer is meant to send nothing to a new server that is held back.
                 .filter(|(id, _)| !cluster.is_joining(group, **id))
                 .filter_map(|(id, membership)| {

@@ -11,7 +11,7 @@ use baton_balancer::domains::SiteGrant;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_document::activation::Activation;
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_document::site::SiteSettings;
 use baton_host::config::{Config, GroupConfig};
 use baton_host::nginx::site_settings::HopSettings;
@@ -47,10 +47,7 @@ impl ExpectedSetup {
             group.members.contains_key(&local_id) || group.lists_balancer(local_id)
         });
         let groups = local_groups.map(|(name, group)| {
-            let definition = group.settings.definition.as_ref();
-            let domains = definition
-                .and_then(|definition| definition.domains.as_ref())
-                .filter(|_| group.lists_balancer(local_id));
+            let document = &group.document;
             let provisioned_kind =
                 config.groups.get(name).and_then(baton_service::settings_support::provisioned_kind);
             let role = ChainRole {
@@ -58,19 +55,15 @@ impl ExpectedSetup {
                 balances: group.lists_balancer(local_id),
             };
             let expected = ExpectedGroup {
-                kind: definition
-                    .and_then(|definition| definition.layout.kind)
-                    .filter(|kind| provisioned_kind == Some(*kind)),
-                needs_certbot: domains.is_some_and(|domains| {
-                    !domains.names.is_empty() && !domains.has_own_certificate
-                }),
-                activation: definition
-                    .map(|it| it.activation.clone())
-                    .zip(config.groups.get(name).cloned()),
+                kind: document.kind.filter(|kind| provisioned_kind == Some(*kind)),
+                needs_certbot: role.balances
+                    && !document.domains.is_empty()
+                    && !document.own_certificate,
+                activation: config.groups.get(name).map(|it| (document.activation(), it.clone())),
                 snippets: node.snippets(name),
                 snippet_targets: group.snippet_targets(local_id),
-                site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
-                hops: definition.map(|it| ProxyChain::from(it).hops(role)).unwrap_or_default(),
+                site: document.site.clone(),
+                hops: ProxyChain::from(document).hops(role),
             };
             (name.clone(), expected)
         });

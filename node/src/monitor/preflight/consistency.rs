@@ -97,11 +97,7 @@ impl ConsistencyCheck {
                 },
                 compared_servers: others,
                 sole_candidate_check: group.is_only_candidate(node).then(|| {
-                    let persist = group
-                        .settings
-                        .definition
-                        .iter()
-                        .flat_map(|definition| &definition.layout.persist);
+                    let persist = group.document.persist.iter();
                     (
                         disconnected_service_addresses(state, group),
                         Vec::from_iter(persist.cloned()).join(", "),

@@ -10,8 +10,11 @@ use baton_balancer::domains::SiteGrant;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
-use baton_document::definition::{GroupDefinition, GroupKind, LocalDefinition};
+use baton_document::kind::GroupKind;
 use baton_document::ports::slot_ports;
+use baton_document::stored::LocalDefinition;
+use baton_document::stored::StoredDocument;
+use baton_document::stored_v7;
 use baton_host::config::Config;
 use baton_host::nginx::site_settings::HopSettings;
 use baton_host::provisioning_records::UnfinishedProvisioning;
@@ -38,7 +41,8 @@ const CONCURRENT_QUERIES_MAX: usize = 32;
 pub(crate) struct DefinitionPreflightQuery {
     #[serde(rename = "fit_for")]
     pub(crate) group: GroupName,
-    pub(crate) definition: GroupDefinition,
+    #[serde(with = "stored_v7::definition")]
+    pub(crate) definition: StoredDocument,
 }
 
 impl DefinitionPreflightQuery {
@@ -72,15 +76,14 @@ impl DefinitionPreflightQuery {
     ) -> impl Future<Output = Option<ServerPreflight>> + use<> {
         let (local_id, group, new_definition) =
             (node.id(), node.cluster().groups().get(&self.group), &self.definition);
-        let old_definition =
-            group.and_then(|group| group.settings.definition.clone()).unwrap_or_default();
+        let old_definition = group.map(|group| group.document.clone()).unwrap_or_default();
         let is_leaving = old_definition.servers.contains(&local_id)
             && !new_definition.servers.contains(&local_id);
         let serves = new_definition.servers.contains(&local_id)
             || (!is_leaving && group.is_some_and(|group| group.members.contains_key(&local_id)));
         let (role, leaves_data) = (
             (serves, new_definition.balancers.contains(&local_id)),
-            is_leaving || !old_definition.layout.persist.is_subset(&new_definition.layout.persist),
+            is_leaving || !old_definition.persist.is_subset(&new_definition.persist),
         );
         let slot = node
             .agent()
@@ -93,7 +96,7 @@ impl DefinitionPreflightQuery {
         let mut sources = config.sources.clone();
         let desired = crate::reload::desired_definitions(node, now, &sources);
         sources.definitions = desired.unwrap_or(sources.definitions);
-        let is_log_behind = old_definition.layout != new_definition.layout;
+        let is_log_behind = old_definition.layout() != new_definition.layout();
         async move {
             let is_loaded = sources.resolve(&config.data_dir).get(&self.group)
                 == config.groups.get(&self.group);
@@ -129,7 +132,7 @@ impl DefinitionPreflightQuery {
             .sources;
         sources.definitions.insert(
             group.clone(),
-            LocalDefinition { layout: definition.layout.clone(), lists_this_server: true },
+            LocalDefinition { layout: definition.layout(), lists_this_server: true },
         );
         let settings = sources.resolve(&config.data_dir).remove(group)?;
         let ports = Ports {
@@ -140,7 +143,7 @@ impl DefinitionPreflightQuery {
         let listening_ports =
             tcp_table::listening().ok()?.into_iter().map(|socket| socket.local.port());
         let (kind, grant) =
-            (definition.layout.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
+            (definition.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
         let hops = ProxyChain::from(definition).hops(ChainRole { serves, balances });
         let has_proxy_site = hops.iter().any(|hop| !matches!(hop, NginxHop::Files { .. }));
         // All must hold: the kind of service, a site's port, the external balancer, the CDN, the
@@ -150,21 +153,18 @@ impl DefinitionPreflightQuery {
             !kind.is_some_and(GroupKind::is_site)
                 || ports.service.is_some_and(|port| site::has_port(group, port)),
             !serves
-                || definition.external_balancer.is_none()
+                || !definition.has_external_balancer()
                 || grant
                     .as_ref()
-                    .is_some_and(|grant| grant.external_balancer == definition.external_balancer),
+                    .is_some_and(|grant| grant.external_balancer == definition.external_balancer()),
             grant.as_ref().is_none_or(|grant| !has_proxy_site || grant.cdn == definition.site.cdn),
             !balances
                 || grant.map(|grant| (grant.domains, grant.is_default_server)).unwrap_or_default()
-                    == (
-                        definition.domains.clone().unwrap_or_default(),
-                        definition.site.default_server,
-                    ),
+                    == (definition.served_domains(), definition.site.default_server),
             hops.into_iter().all(|hop| {
                 HopSettings { group, hop, settings: &definition.site }.outdated_files().is_empty()
             }),
-            !serves || !is_activation_outdated(group, &settings, &definition.activation),
+            !serves || !is_activation_outdated(group, &settings, &definition.activation()),
             !UnfinishedProvisioning::path(group).exists(),
         ];
         Some(ServerPreflight {

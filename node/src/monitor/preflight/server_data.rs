@@ -35,13 +35,10 @@ async fn expected_paths(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
     let groups = node.inspect(move |state, _| {
         let server_groups =
             state.cluster().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
-        Vec::from_iter(server_groups.map(|(name, group)| {
-            (
-                name.clone(),
-                group.settings.definition.clone().unwrap_or_default().layout,
-                group.stable,
-            )
-        }))
+        Vec::from_iter(
+            server_groups
+                .map(|(name, group)| (name.clone(), group.document.keys.clone(), group.stable)),
+        )
     });
     let (groups, store) = (groups.await?, node.store());
     let paths = tokio::task::spawn_blocking(move || {

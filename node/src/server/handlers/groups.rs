@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::fix::Fix;
-use baton_api::request::{Accepted, AdminRequest, GroupRequest, LogTailQuery, SuspensionRequest};
+use baton_api::request::{Accepted, AdminRequest, LogTailQuery, SuspensionRequest};
 use baton_api::shell::suggest;
 use baton_base::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
@@ -48,15 +48,6 @@ pub(crate) async fn balancer(
         ..view
     });
     balancer_view.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
-}
-
-pub(crate) async fn set_group(
-    State(node): NodeExtractor,
-    Path(group): Path<String>,
-    Body(body): Body<GroupRequest>,
-) -> Reply<Accepted> {
-    let (group, GroupRequest { change, person }) = (parse_param(&group)?, body);
-    submit(&node, Operation::SetGroup { group, change, person }).await
 }
 
 pub(crate) async fn remove(

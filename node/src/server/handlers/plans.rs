@@ -128,7 +128,7 @@ pub(crate) async fn build_plan(
     let release = release.unwrap_or_default();
     let mut plan = plan.for_release(release.traits);
     let Some(facts) = Facts::for_plan(node, &plan, release).await else { return Ok(plan) };
-    let has_directory = facts.settings.activation.directory.is_some()
+    let has_directory = facts.settings.document.directory.is_some()
         || facts.local_settings().any(|(_, server)| server.has_plain_directory);
     plan.plain_service = facts.plain_service.clone().filter(|_| has_directory);
     plan.activates = facts.local_settings().any(|(_, server)| server.checks_files);

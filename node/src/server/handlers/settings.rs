@@ -1,4 +1,4 @@
-//! Handlers for the definition and settings of a group, and for reloading this node's
+//! Handlers for the settings of a group, and for reloading this node's
 //! configuration.
 
 use std::path::PathBuf;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{GroupName, NodeName};
-use baton_document::definition::ServiceLayout;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
 use baton_rollout::settings::command::{SealedChange, SettingsActivation};
@@ -24,8 +23,7 @@ use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::fix::Fix;
 use baton_api::request::Accepted;
 use baton_api::settings::{
-    self, BalancerSetup, BuildHistory, DefinitionRequest, SettingsChangeResponse, SettingsRequest,
-    VariableView,
+    self, BalancerSetup, BuildHistory, SettingsChangeResponse, SettingsRequest, VariableView,
 };
 use baton_balancer::remote_setup::BalancerSetupRequest;
 use baton_files::file::replace_private;
@@ -38,50 +36,6 @@ const BALANCER_SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn unknown_group_error(group: &GroupName) -> ApiError {
     ApiError::refused(format!("there is no group {group}"))
         .suggest("; to list the groups: ", Fix::list_groups())
-}
-
-pub(crate) async fn define(
-    State(node): NodeExtractor,
-    Path(group): Path<String>,
-    Body(body): Body<DefinitionRequest>,
-) -> Reply<Accepted> {
-    let DefinitionRequest {
-        port,
-        second_port,
-        persist,
-        kind,
-        separate_files,
-        disposable,
-        servers,
-        balancers,
-        builder,
-        domains,
-        behind,
-        person,
-    } = body;
-    let layout = ServiceLayout {
-        port,
-        second_port,
-        persist,
-        kind,
-        separate_files,
-        ..ServiceLayout::default()
-    };
-    submit(
-        &node,
-        Operation::DefineGroup {
-            group: parse_param(&group)?,
-            layout,
-            servers,
-            balancers,
-            builder,
-            domains,
-            external_balancer: behind,
-            disposable_paths: disposable,
-            person,
-        },
-    )
-    .await
 }
 
 pub(crate) async fn set_up_balancer(

@@ -64,6 +64,12 @@ pub enum CapError {
 }
 
 impl Cap {
+    /// Returns the count and the percentage, if there is one.
+    pub fn without_flags(self) -> Option<Self> {
+        let Self { count, percent, .. } = self;
+        Some(Self { count, percent, ..Self::default() }).filter(|cap| *cap != Self::default())
+    }
+
     /// Returns k: how many of `members` may be out of service at once. An empty set gives 0.
     ///
     /// # Errors

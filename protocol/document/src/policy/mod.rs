@@ -1,25 +1,138 @@
-//! Policy of a group: how many members may be down, and how a rollout proceeds.
-//!
-//! `fields` declares each field once, for the log and for the group's document. [`PolicyChange`]
-//! is frozen, and gets no new field.
+//! The `[policy]` table of a group's document: how many members may be down, and how a rollout
+//! proceeds.
 
 pub mod absence;
 pub mod cap;
-mod fields;
 pub mod freeze;
 
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::serde_readable;
+use crate::serde_readable::{self, absence as absence_text, time, zone_name};
+use crate::values::{list, one, optional};
 use absence::AbsentAfter;
-use baton_base::codec::Field;
-use baton_base::id::{GateName, ServiceName};
+use baton_base::id::GateName;
 use baton_spec::time_zone::TimeZone;
 use cap::Cap;
-pub use fields::{Policy, PolicyTable};
 use freeze::FreezeWindow;
+
+/// Rules for rollouts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+#[cfg_attr(feature = "schemas", schemars(rename = "PolicyTable"))]
+pub struct Policy {
+    /// Servers that may be down at once: "2", "10%" or "2,10%". By default a tenth, and at least one.
+    #[serde(serialize_with = "serde_readable::text::serialize", deserialize_with = "optional")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub max_unavailable: Option<Cap>,
+    /// Time for which a service must be ready before it counts as available.
+    #[serde(with = "time")]
+    #[cfg_attr(feature = "schemas", schemars(with = "crate::values::ConfigDuration"))]
+    pub min_healthy: Duration,
+    /// Whether `min_healthy` may be 0.
+    #[serde(deserialize_with = "one")]
+    pub allow_unproven: bool,
+    /// Way in which a new release reaches the users.
+    #[serde(deserialize_with = "one")]
+    pub strategy: RolloutStrategy,
+    /// Stages of a rollout, as growing percentages that end with 100. They count the servers, rounded up, and for canaries also the users.
+    #[serde(deserialize_with = "list")]
+    pub stages: Vec<u8>,
+    /// Pause after each stage but the last, or before the switch to green.
+    #[serde(with = "time")]
+    #[cfg_attr(feature = "schemas", schemars(with = "crate::values::ConfigDuration"))]
+    pub soak: Duration,
+    /// Time for which blue keeps running after the switch to green.
+    #[serde(with = "time")]
+    #[cfg_attr(feature = "schemas", schemars(with = "crate::values::ConfigDuration"))]
+    pub keep: Duration,
+    /// Gates that a release must pass after each pause of `soak`.
+    #[serde(deserialize_with = "list")]
+    pub gates: Vec<GateName>,
+    /// Reaction to a server or a gate that fails.
+    #[serde(deserialize_with = "one")]
+    pub on_failure: OnFailure,
+    /// Times at which the group takes no new release, such as "Fri 15:00..Mon 08:00".
+    #[serde(deserialize_with = "list")]
+    pub freeze: Vec<FreezeWindow>,
+    /// Time zone of these times and of the jobs.
+    #[serde(with = "zone_name")]
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub time_zone: TimeZone,
+    /// Switch for the scheduled jobs of the group's releases.
+    #[serde(deserialize_with = "one")]
+    pub jobs: bool,
+    /// Switch for the error guard, by which failed requests stop a rollout and raise an alarm.
+    #[serde(deserialize_with = "one")]
+    pub error_guard: bool,
+    /// Time for which a rollout stays open after its last server. A release that fails meanwhile goes back.
+    #[serde(with = "time")]
+    #[cfg_attr(feature = "schemas", schemars(with = "crate::values::ConfigDuration"))]
+    pub watch: Duration,
+    /// Silence after which a server without users leaves the count, or "never".
+    #[serde(with = "absence_text")]
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub absent_after: AbsentAfter,
+    /// Regard for the zones of the servers.
+    #[serde(deserialize_with = "one")]
+    pub zones: ZonePolicy,
+    /// Releases that each server keeps, with the current one. By default 2 plain releases, or 6 others.
+    #[serde(deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    pub keep_releases: Option<u8>,
+    /// Whether half of the group or more may be down at once.
+    #[serde(deserialize_with = "one")]
+    pub allow_half: bool,
+    /// Whether the only server of the group may be down.
+    #[serde(deserialize_with = "one")]
+    pub allow_downtime: bool,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            max_unavailable: None,
+            min_healthy: Duration::from_secs(10),
+            allow_unproven: false,
+            strategy: RolloutStrategy::Rolling,
+            stages: vec![100],
+            soak: Duration::ZERO,
+            keep: Duration::from_mins(15),
+            gates: Vec::new(),
+            on_failure: OnFailure::Rollback,
+            freeze: Vec::new(),
+            time_zone: TimeZone::default(),
+            jobs: true,
+            error_guard: true,
+            watch: Duration::ZERO,
+            absent_after: AbsentAfter::default(),
+            zones: ZonePolicy::Keep,
+            keep_releases: None,
+            allow_half: false,
+            allow_downtime: false,
+        }
+    }
+}
+
+impl Policy {
+    /// Returns `max_unavailable` with the two keys that lift its limits.
+    pub fn cap(&self) -> Cap {
+        let Self { allow_half, allow_downtime, .. } = *self;
+        Cap { allow_half, allow_downtime, ..self.max_unavailable.unwrap_or_default() }
+    }
+
+    /// Returns this policy with one stage, in which a release has `share` percent of the users until
+    /// an admin promotes it. The soak and the other gates stay.
+    #[must_use]
+    pub fn with_canary(&self, share: u8) -> Self {
+        let mut gates = self.gates.clone();
+        if !gates.iter().any(GateName::is_approval) {
+            gates.push(GateName::approval());
+        }
+        Self { strategy: RolloutStrategy::Canary, stages: vec![share, 100], gates, ..self.clone() }
+    }
+}
 
 /// Way in which a new release reaches the users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,103 +160,6 @@ pub enum OnFailure {
     Pause,
 }
 
-/// Changes to a policy, in old log entries and released routes. `None` leaves a setting as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(default, deny_unknown_fields)]
-pub struct PolicyChange {
-    /// See [`Policy`].
-    #[serde(with = "serde_readable::text")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
-    pub max_unavailable: Option<Cap>,
-    /// See [`Cap`]. A new `max_unavailable` alone does not reset this flag.
-    pub allow_half: Option<bool>,
-    /// See [`Cap`]. A new `max_unavailable` alone does not reset this flag either.
-    pub allow_downtime: Option<bool>,
-    /// See [`Policy`].
-    #[serde(with = "serde_readable::milliseconds", rename = "min_healthy_ms")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
-    pub min_healthy: Option<Duration>,
-    /// See [`Policy`].
-    pub allow_unproven: Option<bool>,
-    /// See [`Policy`].
-    pub strategy: Option<RolloutStrategy>,
-    /// See [`Policy`].
-    pub stages: Option<Vec<u8>>,
-    /// See [`Policy`].
-    #[serde(with = "serde_readable::milliseconds", rename = "soak_ms")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
-    pub soak: Option<Duration>,
-    /// See [`Policy`].
-    #[serde(with = "serde_readable::milliseconds", rename = "keep_ms")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
-    pub keep: Option<Duration>,
-    /// See [`Policy`].
-    pub gates: Option<Vec<GateName>>,
-    /// See [`Policy`].
-    pub on_failure: Option<OnFailure>,
-    /// See [`Policy`].
-    pub freeze: Option<Vec<FreezeWindow>>,
-    /// See [`Policy`].
-    pub time_zone: Option<TimeZone>,
-    /// Whether the group runs the scheduled jobs of its releases.
-    #[serde(with = "Field::<4>")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<bool>"))]
-    pub jobs: Option<bool>,
-    /// Service whose releases the group takes from now on.
-    #[serde(with = "Field::<4>")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<ServiceName>"))]
-    pub service: Option<ServiceName>,
-    /// Whether failed requests stop a rollout and raise an alarm.
-    #[serde(with = "Field::<4>")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<bool>"))]
-    pub error_guard: Option<bool>,
-    /// Milliseconds for which a rollout is watched after its last server.
-    #[serde(with = "Field::<4>")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
-    pub watch_ms: Option<u64>,
-    /// Milliseconds of silence after which a server that gets no users leaves the count; 0 for never.
-    #[serde(with = "Field::<4>")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
-    pub absent_after_ms: Option<u64>,
-    /// Regard for the zones of the servers.
-    #[serde(with = "Field::<5>")]
-    #[cfg_attr(feature = "schemas", schemars(with = "Option<ZonePolicy>"))]
-    pub zones: Option<ZonePolicy>,
-}
-
-impl PolicyChange {
-    /// Returns the policy that results from these changes to `old_policy`.
-    pub fn applied_to(&self, old_policy: &Policy) -> Policy {
-        let cap = old_policy.max_unavailable;
-        Policy {
-            max_unavailable: Cap {
-                allow_half: self.allow_half.unwrap_or(cap.allow_half),
-                allow_downtime: self.allow_downtime.unwrap_or(cap.allow_downtime),
-                ..self.max_unavailable.unwrap_or(cap)
-            },
-            min_healthy: self.min_healthy.unwrap_or(old_policy.min_healthy),
-            allow_unproven: self.allow_unproven.unwrap_or(old_policy.allow_unproven),
-            strategy: self.strategy.unwrap_or(old_policy.strategy),
-            stages: self.stages.clone().unwrap_or_else(|| old_policy.stages.clone()),
-            soak: self.soak.unwrap_or(old_policy.soak),
-            keep_blue: self.keep.unwrap_or(old_policy.keep_blue),
-            gates: self.gates.clone().unwrap_or_else(|| old_policy.gates.clone()),
-            on_failure: self.on_failure.unwrap_or(old_policy.on_failure),
-            freeze: self.freeze.clone().unwrap_or_else(|| old_policy.freeze.clone()),
-            time_zone: self.time_zone.clone().unwrap_or_else(|| old_policy.time_zone.clone()),
-            jobs_off: self.jobs.map_or(old_policy.jobs_off, |on| !on),
-            error_guard_off: self.error_guard.map_or(old_policy.error_guard_off, |on| !on),
-            watch_period: self.watch_ms.map_or(old_policy.watch_period, Duration::from_millis),
-            absent_after: self
-                .absent_after_ms
-                .map_or(old_policy.absent_after, AbsentAfter::from_millis),
-            zones: self.zones.unwrap_or(old_policy.zones),
-            keep_releases: old_policy.keep_releases,
-        }
-    }
-}
-
 /// Releases that a group keeps, with the current one. This covers about a week of work.
 pub const KEEP_DEFAULT: u8 = 6;
 
@@ -166,27 +182,4 @@ pub enum ZonePolicy {
     Keep,
     /// The same, and a rollout finishes one zone before it begins the next.
     OneByOne,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// API clients send these changes as JSON, and the log stores them in another format.
-    #[test]
-    fn policy_change_round_trips_through_json_and_the_log_format() {
-        let change = PolicyChange {
-            max_unavailable: Some("2,10%".parse().unwrap()),
-            min_healthy: Some(Duration::from_millis(1_500)),
-            on_failure: Some(OnFailure::Pause),
-            ..PolicyChange::default()
-        };
-        let json = r#"{"max_unavailable":"2,10%","min_healthy_ms":1500,"on_failure":"pause"}"#;
-        assert_eq!(serde_json::from_str::<PolicyChange>(json).unwrap(), change);
-        let written = serde_json::to_string(&change).unwrap();
-        assert_eq!(serde_json::from_str::<PolicyChange>(&written).unwrap(), change);
-        assert_eq!(baton_base::codec::decode(&baton_base::codec::encode(&change)), Ok(change));
-        assert!(serde_json::from_str::<PolicyChange>(r#"{"max_unavailable":"few"}"#).is_err());
-        assert!(serde_json::from_str::<PolicyChange>(r#"{"max_unavailble":"2"}"#).is_err());
-    }
 }

@@ -4,7 +4,8 @@ use core::time::Duration;
 
 use crate::tests::leader::TestLeader;
 use baton_base::id::Incarnation;
-use baton_document::policy::{PolicyChange, RolloutStrategy};
+use baton_document::policy::RolloutStrategy;
+use baton_document::stored_v7::PolicyChange;
 use baton_rollout::log::command::{ClusterCommand, RolloutOperation};
 use baton_rollout::rollout::state::RolloutPhase;
 use baton_traffic::balancer::reading::Weighting;

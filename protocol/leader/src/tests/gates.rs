@@ -3,7 +3,8 @@
 use core::time::Duration;
 
 use crate::tests::leader::TestLeader;
-use baton_document::policy::{OnFailure, PolicyChange};
+use baton_document::policy::OnFailure;
+use baton_document::stored_v7::PolicyChange;
 use baton_guard::gates::GateResult;
 use baton_rollout::log::command::RolloutOperation;
 use baton_rollout::rollout::state::RolloutPhase;

@@ -3,7 +3,7 @@
 use crate::tests::leader::{TestLeader, dead, unready};
 use baton_agent::desired_state::DesiredState;
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId};
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_rollout::group::removal::GroupRemoval;
 use baton_rollout::health::report::ServiceCondition;
 use baton_rollout::log::command::{
@@ -123,8 +123,8 @@ fn removed_group_returns_only_on_command_and_after_its_service_has_stopped() {
     let refused = Err(CommandRejection::GroupRemoved(staging()));
     mesh.submit_ok(1, ClusterCommand::RemoveGroup(GroupRemoval::Cleared(staging())));
     assert_eq!(mesh.submit(1, join_staging()).outcome, refused);
-    let (group, change, person) = (staging(), PolicyChange::default(), String::new());
-    mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person });
+    let (group, change) = (staging(), PolicyChange::default());
+    mesh.submit_ok(1, mesh.policy_command(&group, change));
     mesh.submit_ok(1, join_staging());
     assert_eq!(mesh.submit(2, join_staging()).outcome, refused, "its old service may still run");
     mesh.submit_ok(2, ClusterCommand::RemoveGroup(GroupRemoval::Cleared(staging())));
@@ -147,10 +147,7 @@ fn group_changes_its_service_on_command_and_can_roll_back() {
     assert!(rejection.to_string().ends_with("baton group set web --service chat"), "{rejection}");
 
     let change = PolicyChange { service: "chat".parse().ok(), ..PolicyChange::default() };
-    mesh.submit_ok(
-        1,
-        ClusterCommand::SetGroup { group: group.clone(), change, person: String::new() },
-    );
+    mesh.submit_ok(1, mesh.policy_command(&group, change));
     mesh.roll_out(chat);
     mesh.complete();
     mesh.submit_ok(1, ClusterCommand::CreateRollout(mesh.rollback(first)));
@@ -167,10 +164,7 @@ fn set_to_chat() -> (TestCluster, ReleaseId) {
         header.version = "v2".parse().unwrap();
     });
     let change = PolicyChange { service: "chat".parse().ok(), ..PolicyChange::default() };
-    mesh.submit_ok(
-        1,
-        ClusterCommand::SetGroup { group: mesh.group.clone(), change, person: String::new() },
-    );
+    mesh.submit_ok(1, mesh.policy_command(&mesh.group, change));
     (mesh, chat)
 }
 

@@ -6,7 +6,7 @@ use crate::Input;
 use crate::tests::leader::TestLeader;
 use baton_base::id::{NodeId, Nonce};
 use baton_base::time::UnixTime;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_operations::events::observer::Observer;
 use baton_rollout::job::state::{JobCommand, OpenRun, RunId, RunReport};
 use baton_rollout::log::command::{ClusterCommand, RolloutOperation};
@@ -65,8 +65,8 @@ impl JobFixture {
 
     fn set_jobs(&mut self, on: bool) {
         let change = PolicyChange { jobs: Some(on), ..PolicyChange::default() };
-        let (group, person) = (self.leader.mesh.group.clone(), String::new());
-        self.leader.mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person });
+        let group = self.leader.mesh.group.clone();
+        self.leader.mesh.submit_ok(1, self.leader.mesh.policy_command(&group, change));
     }
 }
 

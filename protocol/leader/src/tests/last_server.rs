@@ -2,10 +2,11 @@
 
 use crate::Input;
 use crate::tests::leader::{TestLeader, dead, unready};
-use baton_document::definition::{GroupDefinition, ServiceLayout};
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::GroupDefinition;
+use baton_document::stored_v7::PolicyChange;
+use baton_document::stored_v7::ServiceLayout;
 use baton_guard::probes::FailureExtent;
-use baton_rollout::group::definition::DefineGroup;
+use baton_rollout::group::stored_v7::DefineGroup;
 use baton_rollout::health::report::ServiceCondition;
 use baton_rollout::log::command::ClusterCommand;
 use baton_rollout::rollout::state::RolloutPhase;
@@ -37,7 +38,7 @@ impl TestLeader {
             ServiceLayout { persist: ["uploads".to_owned()].into(), ..ServiceLayout::default() };
         let added = GroupDefinition { layout, ..GroupDefinition::default() };
         let order = DefineGroup { group, added, person: String::new() };
-        leader.mesh.submit_ok(1, ClusterCommand::Settings(SettingsCommand::Define(order)));
+        leader.mesh.submit_ok(1, ClusterCommand::Settings(SettingsCommand::DefineV7(order)));
         leader.mesh.submit_ok(
             2,
             leader.consistency_command(Consistency::Lacks(Inconsistency::Files(
@@ -115,9 +116,9 @@ fn update_does_not_restart_the_last_server_while_the_other_is_unreachable() {
 #[test]
 fn blocked_rollout_does_not_advise_quarantining_the_only_server() {
     let mut leader = TestLeader::new(2, "1");
-    let (group, person) = (leader.mesh.group.clone(), String::new());
+    let group = leader.mesh.group.clone();
     let change = PolicyChange { allow_downtime: Some(true), ..PolicyChange::default() };
-    leader.mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person });
+    leader.mesh.submit_ok(1, leader.mesh.policy_command(&group, change));
     leader.mesh.leave(2);
     leader.unreachable.insert(node(1));
     leader.advance(120);

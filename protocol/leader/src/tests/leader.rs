@@ -3,7 +3,7 @@
 use crate::{Coordinator, Input, Output};
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
 use baton_base::time::Instant;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_guard::gates::GateResult;
 use baton_rollout::gate::state::{GateReading, GateReadings};
 use baton_rollout::health::report::{HealthReport, ServiceCondition, ServiceReport};
@@ -215,8 +215,8 @@ impl TestLeader {
     }
 
     pub(crate) fn set_policy(&mut self, change: PolicyChange) {
-        let (group, person) = (self.mesh.group.clone(), String::new());
-        self.mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person });
+        let group = self.mesh.group.clone();
+        self.mesh.submit_ok(1, self.mesh.policy_command(&group, change));
         self.handle(Input::Changed { members_changed: true });
     }
 

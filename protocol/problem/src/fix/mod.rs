@@ -38,6 +38,8 @@ pub struct ShellContext {
     /// Set only on a laptop: the prefix (`USER@` or empty) that turns the name of any other server
     /// into an SSH login.
     pub user: Option<String>,
+    /// Service of the project in which the admin types, which chooses among several groups.
+    pub service: Option<baton_base::id::ServiceName>,
 }
 
 /// How a laptop reaches one server.
@@ -184,6 +186,7 @@ mod tests {
             ssh: args("-p 2222 root@10.0.0.1"),
         };
         ShellContext {
+            service: None,
             options: args("--mesh staging"),
             servers: [("web1".to_owned(), route)].into(),
             user: Some("dev@".to_owned()),

@@ -77,6 +77,7 @@ mod tests {
         let route = SshRoute { options: words("--mesh s --ssh lb1"), ssh: words("lb1") };
         let other_route = SshRoute { options: words("--ssh web4"), ssh: words("web4") };
         let laptop = ShellContext {
+            service: None,
             options: words("--mesh s"),
             servers: [("lb1".to_owned(), route), ("web4".to_owned(), other_route)].into(),
             user: Some(String::new()),

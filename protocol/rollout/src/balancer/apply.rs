@@ -10,45 +10,43 @@ use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::UnixTime;
 use baton_document::policy::RolloutStrategy;
 use baton_traffic::balancer::config_warning::BalancerConfigWarning;
-use baton_traffic::balancer::external::ExternalBalancer;
 use baton_traffic::balancer::state::BalancerCommand;
 use baton_traffic::site::domain::Domain;
 
 impl Group {
     pub fn domains(&self) -> &[Domain] {
-        let domains = self.settings.definition.as_ref().and_then(|it| it.domains.as_ref());
-        domains.map_or(&[], |it| &it.names)
+        &self.document.domains
     }
 
     /// Returns whether baton writes the whole site on the group's balancers.
     pub fn has_balancer_site(&self) -> bool {
-        self.settings.definition.as_ref().is_some_and(|definition| definition.has_balancer_site())
+        self.document.has_balancer_site()
     }
 
-    /// Returns the external balancer, if the group has one. Each server then runs its own balancer.
-    pub fn external_balancer(&self) -> Option<&ExternalBalancer> {
-        self.settings.definition.as_ref()?.external_balancer.as_ref()
+    /// Returns whether each server runs its own nginx, behind a balancer that baton does not steer.
+    pub fn has_external_balancer(&self) -> bool {
+        self.document.has_external_balancer()
     }
 
     /// Returns the watchers whose balancers serve the whole group. A balancer that serves only its
     /// own server counts as that server.
     pub fn shared_watchers(&self) -> impl Iterator<Item = NodeId> + Clone {
-        self.watchers.iter().copied().filter(|_| self.external_balancer().is_none())
+        self.watchers.iter().copied().filter(|_| !self.has_external_balancer())
     }
 
     /// Returns the nodes whose balancers have to send to `node`.
     pub fn watchers_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone {
-        self.shared_watchers().chain(self.external_balancer().map(|_| node))
+        self.shared_watchers().chain(self.has_external_balancer().then_some(node))
     }
 
     /// Returns whether the group's traffic passes through balancers that nodes watch.
     pub fn is_watched(&self) -> bool {
-        !self.watchers.is_empty() || self.external_balancer().is_some()
+        !self.watchers.is_empty() || self.has_external_balancer()
     }
 
     /// Returns whether the group's definition lists `node` as a balancer.
     pub fn lists_balancer(&self, node: NodeId) -> bool {
-        self.settings.definition.as_ref().is_some_and(|it| it.balancers.contains(&node))
+        self.document.balancers.contains(&node)
     }
 }
 
@@ -88,7 +86,7 @@ impl ClusterState {
             if group.settings.singleton_lease.take_if(|lease| lease.node == node).is_some() {
                 events.push(ClusterEvent::GroupChanged(name.clone()));
             }
-            if group.external_balancer().is_none() && group.watchers.remove(&node) {
+            if !group.has_external_balancer() && group.watchers.remove(&node) {
                 group.balancers.off.insert(node);
                 group.generation = group.generation.next();
                 events.push(ClusterEvent::GroupChanged(name.clone()));
@@ -114,7 +112,7 @@ impl Group {
 
     /// Whether each user is to stay on one server.
     pub fn has_affinity(&self) -> bool {
-        self.settings.definition.as_ref().is_some_and(|definition| definition.site.affinity)
+        self.document.site.affinity
     }
 
     /// Whether two releases serve, or can do so before the log changes again.
@@ -132,12 +130,13 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::group::definition::DefineGroup;
+    use crate::group::stored_v7::DefineGroup;
     use crate::log::command::ClusterCommand;
     use crate::settings::command::SettingsCommand;
     use crate::tests::{TestCluster, node};
     use baton_base::id::Incarnation;
-    use baton_document::definition::{GroupDefinition, GroupDomains};
+    use baton_document::domains::GroupDomains;
+    use baton_document::stored_v7::GroupDefinition;
     use baton_traffic::balancer::state::{CertificateReport, CertificateState};
     use baton_traffic::site::certificate::Urgency;
 
@@ -153,7 +152,7 @@ mod tests {
             ..GroupDefinition::default()
         };
         let order = DefineGroup { group: group.parse().unwrap(), added, person: String::new() };
-        ClusterCommand::Settings(SettingsCommand::Define(order))
+        ClusterCommand::Settings(SettingsCommand::DefineV7(order))
     }
 
     fn watch(mesh: &mut TestCluster) {
@@ -245,19 +244,18 @@ mod tests {
         );
         mesh.submit_ok(3, report(Some(Urgency::Ending), "no"));
         mesh.submit_ok(1, off(3));
-        let behind =
-            Some(ExternalBalancer { networks: ["10.0.0.0/24".parse().unwrap()].into(), port: 80 });
+        let behind = Some(baton_traffic::balancer::external::ExternalBalancer {
+            networks: ["10.0.0.0/24".parse().unwrap()].into(),
+            port: 80,
+        });
         values.push((
             "behind",
-            baton_base::codec::encode(&GroupDefinition {
-                external_balancer: behind,
-                ..GroupDefinition::default()
-            }),
+            baton_base::codec::encode(&GroupDefinition { behind, ..GroupDefinition::default() }),
         ));
         let zones = Some(baton_document::policy::ZonePolicy::OneByOne);
         values.push((
             "zones",
-            baton_base::codec::encode(&baton_document::policy::PolicyChange {
+            baton_base::codec::encode(&baton_document::stored_v7::PolicyChange {
                 zones,
                 ..Default::default()
             }),

@@ -64,17 +64,16 @@ impl<'a> GroupNodes<'a> for GroupStatus<'a> {
 impl<'a> GroupStatus<'a> {
     pub fn traffic(self) -> GroupTraffic<'a, Self> {
         let Self { now, name, group, .. } = self;
-        let definition = group.settings.definition.as_ref();
+        let document = &group.document;
         GroupTraffic {
             now,
             round: self.reports.round(),
             name,
             nodes: self,
             watchers: &group.watchers,
-            external_balancer: group.external_balancer(),
+            behind: &document.behind,
             former_ports: &group.settings.edits.former_ports,
-            adds_second_port: definition
-                .is_some_and(|it| !it.balancers.is_empty() && it.layout.second_port.is_some()),
+            adds_second_port: !document.balancers.is_empty() && document.second_port.is_some(),
             is_rolling_back: !group.watchers.is_empty() && group.is_rolling_back(),
         }
     }

@@ -25,8 +25,9 @@ impl ClusterState {
         let has_balancer = group.is_watched()
             || !group.balancers.off.is_empty()
             || !group.balancers.lost.is_empty()
-            || group.settings.definition.as_ref().is_some_and(|it| !it.balancers.is_empty());
-        let clients = group.intended().iter().filter_map(|fact| fact.strip_prefix(FACT_PREFIX));
+            || !group.document.balancers.is_empty();
+        let clients =
+            group.document.intended.iter().filter_map(|fact| fact.strip_prefix(FACT_PREFIX));
         match has_balancer && clients.clone().all(|client| client != ANY_CLIENT) {
             true => PortAccess::Balancers(clients.filter_map(|it| it.parse().ok()).collect()),
             false => PortAccess::Everyone,

@@ -83,9 +83,10 @@ impl ClusterState {
     /// restart of the service.
     pub fn trusted_proxies(&self, name: &GroupName, node: NodeId) -> Vec<Vec<String>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
-        let defined_balancers =
-            group.settings.definition.iter().flat_map(|definition| &definition.balancers);
-        let balancers = defined_balancers
+        let balancers = group
+            .document
+            .balancers
+            .iter()
             .chain(&group.balancers.off)
             .copied()
             .chain(group.watchers_of(node))

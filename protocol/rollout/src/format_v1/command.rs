@@ -24,8 +24,9 @@ use baton_base::id::{
 };
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
+use baton_document::policy::OnFailure;
 use baton_document::policy::cap::Cap;
-use baton_document::policy::{OnFailure, PolicyChange};
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::{self, SignaturePurpose};
@@ -109,7 +110,7 @@ pub(super) fn apply(
                 on_failure: change.7,
                 ..PolicyChange::default()
             };
-            C::SetGroup { group, change, person }
+            C::SetGroupV7(crate::group::stored_v7::SetGroup { group, change, person })
         }
         CommandV1::JoinGroup(group, service, agent_check) => {
             let ports = Ports { service, agent_check, side_by_side: None };

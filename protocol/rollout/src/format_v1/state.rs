@@ -23,7 +23,8 @@ use baton_base::id::{
 use baton_base::slot::Slot;
 use baton_base::time::UnixTime;
 use baton_document::policy::cap::Cap;
-use baton_document::policy::{OnFailure, Policy};
+use baton_document::policy::{OnFailure, Policy, ZonePolicy};
+use baton_document::stored::StoredDocument;
 use baton_mesh::consensus::VoterSet;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
@@ -153,7 +154,10 @@ impl GroupV1 {
         } = self;
         let (max_unavailable, min_healthy, allow_unproven, stages, soak, on_failure) = policy;
         let policy = Policy {
-            max_unavailable,
+            max_unavailable: max_unavailable.without_flags(),
+            allow_half: max_unavailable.allow_half,
+            allow_downtime: max_unavailable.allow_downtime,
+            zones: ZonePolicy::Ignore,
             min_healthy,
             allow_unproven,
             stages,
@@ -172,7 +176,7 @@ impl GroupV1 {
             (completion_position, releases.get(id).map(|it| it.header.sequence))
         });
         Group {
-            policy,
+            document: StoredDocument::default().with_policy(policy),
             generation,
             members,
             service,

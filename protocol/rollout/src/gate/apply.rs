@@ -74,7 +74,7 @@ mod tests {
     use crate::log::command::{CloseProof, ClusterCommand, RolloutOperation};
     use crate::permit::state::PermitKind;
     use crate::tests::{TestCluster, node};
-    use baton_document::policy::PolicyChange;
+    use baton_document::stored_v7::PolicyChange;
 
     fn gated(gates: &[&str], stages: &[u8]) -> PolicyChange {
         let gates = gates.iter().map(|gate| gate.parse().unwrap()).collect();
@@ -86,8 +86,8 @@ mod tests {
     }
 
     fn set(mesh: &mut TestCluster, change: PolicyChange) -> Result<(), String> {
-        let (group, person) = (mesh.group.clone(), String::new());
-        let set = mesh.submit(1, ClusterCommand::SetGroup { group, change, person });
+        let group = mesh.group.clone();
+        let set = mesh.submit(1, mesh.policy_command(&group, change));
         set.outcome.map(drop).map_err(|refusal| refusal.to_string())
     }
 

@@ -37,7 +37,7 @@ impl HealthReports {
         let group = cluster.groups().get(name).filter(|group| group.stable.is_some());
         if let Some(group) = group.filter(|it| it.is_watched() || !has_balancers) {
             let mut group = group.for_next_rollout(None);
-            group.policy = policy;
+            group.document.policy = policy;
             let status = GroupStatus { now, cluster, reports: self, name, group: &group };
             blockers.extend(status.traffic_share_blocker().map(|it| it.text));
         }

@@ -12,14 +12,14 @@ use baton_base::text;
 use baton_base::time::UnixTime;
 use baton_document::policy::absence::ABSENT_AFTER_MIN;
 use baton_document::policy::cap::CapError;
-use baton_document::policy::{KEEP_MAX, Policy, PolicyChange, RolloutStrategy};
+use baton_document::policy::{KEEP_MAX, Policy, RolloutStrategy};
 use baton_mesh::trust::certificate::MemberRole;
 use baton_traffic::balancer::ports::Ports;
 
 impl Group {
     /// Describes the freeze window that the group is in, with its time zone.
     pub fn freeze_at(&self, now: UnixTime) -> Option<String> {
-        let zone = &self.policy.time_zone;
+        let zone = &self.document.policy.time_zone;
         if let Some(Suspension { since, person, reason, .. }) =
             self.settings.suspensions.get(&SuspensionKind::Freeze)
         {
@@ -29,7 +29,8 @@ impl Group {
             ));
         }
         let local_time = zone.local_time(now)?;
-        let window = self.policy.freeze.iter().find(|window| window.contains(local_time))?;
+        let window =
+            self.document.policy.freeze.iter().find(|window| window.contains(local_time))?;
         Some(format!("{window} ({})", zone.name))
     }
 
@@ -64,41 +65,24 @@ impl ClusterState {
         })
     }
 
-    pub(crate) fn set_group(
-        &mut self,
-        name: &GroupName,
-        change: &PolicyChange,
-    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let group = self.groups.get(name).cloned().unwrap_or_else(Group::new);
-        let policy = change.applied_to(&group.policy);
-        check_policy(&policy)?;
-        let mut group = Group { policy, generation: group.generation.next(), ..group };
-        if let Some(service) =
-            change.service.as_ref().filter(|it| group.service.as_ref() != Some(it))
-        {
-            group.active_rollout().map_or(Ok(()), |active| Err(active.conflict()))?;
-            group.set_service(service, &self.releases);
-        }
-        self.check_new_policy(name, &group)?;
-        *self.group_or_new(name)? = group;
-        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
-    }
-
     /// Validates `group` after a change of its policy.
     pub(crate) fn check_new_policy(
         &self,
         name: &GroupName,
         group: &Group,
     ) -> Result<(), CommandRejection> {
-        check_policy(&group.policy)?;
-        let old_policy =
-            self.groups.get(name).map(|old_group| old_group.policy.clone()).unwrap_or_default();
+        check_policy(&group.document.policy)?;
+        let old_policy = self
+            .groups
+            .get(name)
+            .map(|old_group| old_group.document.policy.clone())
+            .unwrap_or_default();
         match group.planned_limit() {
             // A sole server needs consent to downtime for an update, but not for a policy change
             // that leaves the cap alone, or that revokes the consent.
             Err(CapError::SingleServer)
-                if group.policy.max_unavailable == old_policy.max_unavailable
-                    || old_policy.max_unavailable.allow_downtime => {}
+                if group.document.policy.cap() == old_policy.cap() || old_policy.allow_downtime => {
+            }
             limit => _ = limit?,
         }
         self.groups.get(name).map_or(Ok(()), |old_group| old_group.check_share_kept(group))
@@ -152,7 +136,7 @@ impl ClusterState {
             return Err(CommandRejection::InvalidState(text));
         }
         let group = self.group_mut(name)?;
-        group.settings.remove_server(node);
+        group.forget_server(node);
         if group.members_mut().remove(&node).is_none() {
             return Ok(Vec::new());
         }
@@ -286,7 +270,7 @@ impl ClusterState {
     }
 }
 
-fn check_policy(policy: &Policy) -> Result<(), CommandRejection> {
+pub(super) fn check_policy(policy: &Policy) -> Result<(), CommandRejection> {
     let stages = &policy.stages;
     let is_increasing = stages.windows(2).all(|pair| pair.first() < pair.last());
     if stages.len() > STAGES_MAX || !is_increasing || stages.last() != Some(&100) {

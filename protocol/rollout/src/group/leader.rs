@@ -45,6 +45,7 @@ impl GroupStatus<'_> {
         let has_consent = self.group.has_downtime_consent() && !self.group.is_rolling_back();
         let delay = has_consent.then_some(ABSENT_AFTER_MIN).or(self
             .group
+            .document
             .policy
             .absent_after
             .duration())?;

@@ -2,7 +2,6 @@
 
 pub mod absence;
 mod apply;
-pub mod definition;
 mod document;
 pub(crate) mod leader;
 pub mod log_access;
@@ -10,6 +9,7 @@ pub mod removal;
 mod replacement;
 mod server_removal;
 pub mod state;
+pub mod stored_v7;
 pub mod suspension;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,6 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_base::time::UnixTime;
 use baton_document::GroupDocument;
-use baton_document::definition::{BuildLocation, GroupDefinition, ServiceLayout};
 use baton_document::ports::slot_ports;
 use baton_mesh::trust::credential::Credential;
 use baton_spec::time_zone::TimeZone;
@@ -20,66 +19,37 @@ impl ClusterState {
     ///
     /// # Errors
     /// The document names a server or a time zone that does not exist.
-    pub fn build_replacement(
+    pub fn replace_command(
         &self,
         (document, expected_generation): (&GroupDocument, u64),
         find_time_zone: impl FnOnce(&str) -> Result<TimeZone, String>,
         person: String,
     ) -> Result<ReplaceDocument, CommandRejection> {
-        let (group, old_document) =
-            (self.group_or_default(&document.name), self.document(&document.name));
-        let resolve_node_id = |name: &NodeName| {
-            let entry = self.members.iter().find(|(_, member)| member.name == *name);
-            entry.map(|(node, _)| *node).ok_or_else(|| {
-                let mut server_names =
-                    Vec::from_iter(self.members.values().map(|member| member.name.as_str()));
-                server_names.sort_unstable();
-                CommandRejection::InvalidState(format!(
-                    "there is no server {name}. The mesh has {}",
-                    baton_base::text::shorten(&server_names.join(", "), 300)
-                ))
-            })
+        let old = self.group_or_default(&document.name).desired_document();
+        let old_document = self.with_names(&document.name, &old);
+        let id_of = |name: &NodeName| {
+            self.members.iter().find(|(_, member)| member.name == *name).map(|(node, _)| *node)
         };
+        let mut names = document.servers.iter().chain(&document.balancers).chain(&document.builder);
+        if let Some(name) = names.find(|name| id_of(name).is_none()) {
+            let known_names = self.names_of(self.members.keys());
+            let known_names = Vec::from_iter(known_names.iter().map(NodeName::as_str)).join(", ");
+            return Err(CommandRejection::InvalidState(format!(
+                "there is no server {name}. The mesh has {}",
+                baton_base::text::shorten(&known_names, 300)
+            )));
+        }
         if document.front_port.is_some() && document.behind.is_empty() {
             return Err(CommandRejection::InvalidState("front_port needs behind".to_owned()));
         }
         document.check_new_persist_paths(&old_document).map_err(CommandRejection::InvalidState)?;
-        let GroupDocument { port, second_port, persist, kind, disposable, site, .. } =
-            document.clone();
-        let old_definition = group.desired_definition();
-        // Some empty values have two representations in the log. An unchanged setting keeps the one
-        // that it has.
-        let mut definition = GroupDefinition {
-            layout: ServiceLayout { port, second_port, persist, kind, ..old_definition.layout },
-            servers: document.servers.iter().map(resolve_node_id).collect::<Result<_, _>>()?,
-            balancers: document.balancers.iter().map(resolve_node_id).collect::<Result<_, _>>()?,
-            external_balancer: document.external_balancer(),
-            disposable_paths: Some(disposable).filter(|paths| !paths.is_empty()),
-            site,
-            activation: document.activation(),
-            intended: document.intended.clone(),
-            ..old_definition
-        };
-        definition.layout.keeps_directory |=
-            !old_document.persist.is_empty() && document.persist.is_empty();
-        if document.separate_files != old_document.separate_files {
-            definition.layout.separate_files = Some(document.separate_files);
+        let mut new = old.replaced_by(document.clone().map((), id_of));
+        if document.builder == old_document.builder {
+            // A builder that has left is not shown. Dropping it would need the rights for all groups.
+            new.builder = old.builder;
         }
-        if document.builder != old_document.builder {
-            definition.builder = Some(
-                document
-                    .builder
-                    .as_ref()
-                    .map(resolve_node_id)
-                    .transpose()?
-                    .map_or(BuildLocation::Any, BuildLocation::Server),
-            );
-        }
-        if document.served_domains() != old_document.served_domains() {
-            definition.domains = Some(document.served_domains());
-        }
-        let zone = match &document.policy.time_zone {
-            name if *name == group.policy.time_zone.name => group.policy.time_zone,
+        new.policy.time_zone = match &document.policy.time_zone.name {
+            name if *name == old.policy.time_zone.name => old.keys.policy.time_zone,
             name => find_time_zone(name)
                 .map_err(|reason| CommandRejection::Policy(format!("time_zone: {reason}")))?,
         };
@@ -88,8 +58,8 @@ impl ClusterState {
             group: document.name.clone(),
             expected_generation,
             printed_generation: document.generation,
-            definition,
-            policy: document.policy.to_policy(zone),
+            document: new,
+            service: None,
             person,
         })
     }
@@ -102,11 +72,9 @@ impl ClusterState {
         operator: Option<&Credential>,
         replacement: &ReplaceDocument,
     ) -> Result<(), CommandRejection> {
-        let (old, new) = (
-            self.group_or_default(&replacement.group).desired_definition(),
-            &replacement.definition,
-        );
-        if old.activation != new.activation {
+        let (old, new) =
+            (self.group_or_default(&replacement.group).desired_document(), &replacement.document);
+        if old.activation() != new.activation() {
             // Root runs the command, once an admin has confirmed it on a server.
             self.check_all_rights(now, operator)?;
         }
@@ -121,16 +89,14 @@ impl ClusterState {
     /// Describes the command for the audit log. Call this before applying it.
     pub(crate) fn describe_replacement(
         &self,
-        ReplaceDocument { group, definition, policy, .. }: &ReplaceDocument,
+        ReplaceDocument { group, document, service, .. }: &ReplaceDocument,
     ) -> String {
-        let verb = if *definition == self.group_or_default(group).desired_definition() {
-            "change the policy of"
-        } else {
-            "define"
-        };
-        let differences =
-            self.document(group).differences(&self.build_document(group, definition, policy));
-        let changes = String::from_iter(differences.iter().map(|change| format!("; {change}")));
+        let is_policy_only =
+            document.has_same_definition(&self.group_or_default(group).desired_document());
+        let verb = if is_policy_only { "change the policy of" } else { "define" };
+        let differences = self.document(group).differences(&self.with_names(group, document));
+        let mut changes = String::from_iter(differences.iter().map(|change| format!("; {change}")));
+        changes.extend(service.iter().map(|service| format!("; service: {service}")));
         baton_base::text::shorten(
             &format!("{verb} group {group}{changes}"),
             baton_base::limits::REASON_BYTES_MAX,
@@ -165,20 +131,14 @@ impl ClusterState {
             cluster.store_document(replacement)
         })?;
         for (other_group, domain) in
-            self.domains_of_other_groups(&replacement.group, &replacement.definition)
+            self.domains_of_other_groups(&replacement.group, &replacement.document)
         {
             events.extend(self.edit_document(&other_group, None, |cluster| {
                 let (index, group) = (cluster.applied_index, cluster.group_mut(&other_group)?);
-                for domains in group
-                    .settings
-                    .definition
-                    .iter_mut()
-                    .flat_map(|definition| &mut definition.domains)
-                {
-                    domains.names.retain(|name| *name != domain);
-                    domains.has_own_certificate &= !domains.names.is_empty();
-                    group.balancers.request_reports(index, &domains.names);
-                }
+                let document = &mut group.document.keys;
+                document.domains.retain(|name| *name != domain);
+                document.own_certificate &= !document.domains.is_empty();
+                group.balancers.request_reports(index, &document.domains);
                 Ok(vec![ClusterEvent::GroupChanged(other_group.clone())])
             })?);
         }
@@ -189,46 +149,45 @@ impl ClusterState {
         &mut self,
         replacement: &ReplaceDocument,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let (name, new, index) = (&replacement.group, &replacement.definition, self.applied_index);
-        let group = self.group_or_new(name)?;
-        let old = group.desired_definition();
-        if let Some(domains) = new.domains.as_ref().filter(|_| replacement.checks_certificates) {
-            group.balancers.request_reports(index, &domains.names);
+        let (name, new, index) = (&replacement.group, &replacement.document, self.applied_index);
+        let mut group = self.group_or_new(name)?.clone();
+        let old = group.desired_document();
+        let moves_domains = (old.has_had_domains(), old.served_domains(), &old.balancers)
+            != (new.has_had_domains(), new.served_domains(), &new.balancers);
+        if new.has_had_domains() && (moves_domains || replacement.checks_certificates) {
+            group.balancers.request_reports(index, &new.domains);
         }
-        if old != *new || group.policy != replacement.policy {
-            (group.policy, group.generation) =
-                (replacement.policy.clone(), group.generation.next());
+        let new_service =
+            replacement.service.as_ref().filter(|it| group.service.as_ref() != Some(it));
+        if let Some(service) = new_service {
+            group.set_service(service, &self.releases);
         }
-        if old != *new {
+        if old != *new || new_service.is_some() {
+            group.generation = group.generation.next();
+        }
+        group.document.policy = new.policy.clone();
+        if !old.has_same_definition(new) {
             // A node whose balancer still serves the group registers again.
             for node in old.balancers.difference(&new.balancers) {
                 group.watchers.remove(node);
                 group.balancers.remove_node(*node, None);
             }
-            if old.external_balancer.is_some() && new.external_balancer.is_none() {
+            if old.has_external_balancer() && !new.has_external_balancer() {
                 group.watchers.clear();
             }
-            if let Some(domains) = new
-                .domains
-                .as_ref()
-                .filter(|_| (&old.domains, &old.balancers) != (&new.domains, &new.balancers))
-            {
-                group.balancers.request_reports(index, &domains.names);
-            }
             let edits = &mut group.settings.edits;
-            if old.layout.loses_port(&new.layout) {
+            if old.loses_port(new) {
                 let reported_ports =
                     group.members.values().flat_map(|member| slot_ports(member.ports));
-                edits.former_ports = reported_ports
-                    .chain([old.layout.port, old.layout.second_port])
-                    .flatten()
-                    .collect_set();
+                edits.former_ports =
+                    reported_ports.chain([old.port, old.second_port]).flatten().collect_set();
             }
             edits.leaving.extend(old.servers.difference(&new.servers));
-            group.settings.definition =
-                Some(GroupDefinition { servers: &new.servers | &edits.leaving, ..new.clone() });
-            self.admit_servers(name, &(&new.servers - &old.servers))?;
+            group.document = new.clone().with_servers(&new.servers | &edits.leaving);
+            group.is_defined = true;
         }
+        self.groups.insert(name.clone(), group);
+        self.admit_servers(name, &(&new.servers - &old.servers))?;
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 }

@@ -13,16 +13,12 @@ use crate::permit::state::Permit;
 use crate::state::ClusterState;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
-use baton_document::definition::GroupDefinition;
+use baton_document::stored::StoredDocument;
 
 impl Group {
-    /// Returns the definition without the servers that are about to leave.
-    pub fn desired_definition(&self) -> GroupDefinition {
-        let definition = self.settings.definition.clone().unwrap_or_default();
-        GroupDefinition {
-            servers: &definition.servers - &self.settings.edits.leaving,
-            ..definition
-        }
+    /// Returns the document without the servers that are about to leave.
+    pub fn desired_document(&self) -> StoredDocument {
+        self.document.clone().with_servers(&self.document.servers - &self.settings.edits.leaving)
     }
 
     /// Returns whether the last rollout takes `node` out of the group. Another server must stay to
@@ -91,7 +87,7 @@ impl ClusterState {
         // rejected.
         self.unproven_close_index = self.applied_index;
         let group = self.group_mut(name)?;
-        group.settings.remove_server(node);
+        group.forget_server(node);
         group.settings.edits.dismissed.insert(node);
         group.generation = group.generation.next();
         if group.members_mut().remove(&node).is_some() {

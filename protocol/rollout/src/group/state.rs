@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::health::state::GroupHealth;
 use crate::job::state::JobSchedule;
+use crate::log::event::CommandRejection;
 use crate::release::state::RegisteredRelease;
 use crate::rollout::state::{Rollout, RolloutDirection, RolloutPhase};
 use crate::settings::state::ReplicatedSettings;
@@ -14,15 +15,24 @@ use baton_base::codec::Field;
 use baton_base::id::{Generation, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use baton_base::mutant::{self, Mutant};
 use baton_base::slot::Slot;
-use baton_document::policy::{KEEP_DEFAULT, Policy, ZonePolicy};
+use baton_document::policy::KEEP_DEFAULT;
+use baton_document::stored::StoredDocument;
+use baton_document::stored_v7;
 use baton_spec::task::TaskTime;
 use baton_traffic::balancer::ports::Ports;
 use baton_traffic::balancer::state::Balancers;
 
 /// Group of nodes that run the same service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Group {
-    pub policy: Policy,
+    /// Its `servers` include those that are about to leave: see [`Self::desired_document`].
+    #[serde(with = "stored_v7::policy")]
+    pub document: StoredDocument,
+    /// Whether a key outside of the policy was ever set. Otherwise only the `node.toml` files of
+    /// its servers describe the group.
+    #[serde(skip)]
+    pub is_defined: bool,
     /// Number that grows with each change of the policy, the members, the watchers or a rollout's
     /// phase.
     pub generation: Generation,
@@ -54,7 +64,7 @@ pub struct Group {
     /// restart.
     #[serde(rename = "switches_files", with = "Field::<4>")]
     pub can_switch_files: bool,
-    /// Definition, variables and secrets.
+    /// Variables and secrets.
     #[serde(with = "Field::<4>")]
     pub settings: ReplicatedSettings,
     /// Balancers that are off or lost, and what each has reported on its sites.
@@ -118,7 +128,8 @@ baton_base::display_as_serialized!(MemberState);
 impl Group {
     pub(crate) fn new() -> Self {
         Self {
-            policy: Policy { zones: ZonePolicy::Keep, ..Policy::default() },
+            document: StoredDocument::default(),
+            is_defined: false,
             generation: Generation(1),
             members: Arc::default(),
             service: None,
@@ -215,12 +226,6 @@ impl Group {
         self.stable.or_else(|| first_rollout.map(|rollout| rollout.release))
     }
 
-    /// Returns the facts by which admins have lifted problems.
-    pub fn intended(&self) -> &BTreeSet<String> {
-        static NONE: BTreeSet<String> = BTreeSet::new();
-        self.settings.definition.as_ref().map_or(&NONE, |definition| &definition.intended)
-    }
-
     /// Returns the release that the group is rolling back to, after a failure or at an admin's
     /// request.
     pub fn active_rollback_target(&self) -> Option<ReleaseId> {
@@ -236,7 +241,7 @@ impl Group {
     pub fn rollback_candidates(&self) -> impl Iterator<Item = ReleaseId> {
         let earlier_releases =
             self.completed.iter().rev().filter(|release| self.stable != Some(**release));
-        let count = self.policy.keep_releases.unwrap_or_default().max(KEEP_DEFAULT) - 1;
+        let count = self.document.policy.keep_releases.unwrap_or_default().max(KEEP_DEFAULT) - 1;
         earlier_releases.take(count.into()).copied()
     }
 
@@ -292,6 +297,15 @@ impl Group {
         }
     }
 
+    /// Refuses another service while a rollout is under way.
+    pub(crate) fn check_service_change(
+        &self,
+        service: &ServiceName,
+    ) -> Result<(), CommandRejection> {
+        let rollout = self.active_rollout().filter(|_| self.service.as_ref() != Some(service));
+        rollout.map_or(Ok(()), |rollout| Err(rollout.conflict()))
+    }
+
     /// Switches the group to `service`. Each service has its own sequence numbers, so the group's
     /// sequence is recomputed.
     pub(crate) fn set_service(
@@ -304,6 +318,12 @@ impl Group {
             self.sequence =
                 completed.filter(|it| it.service == *service).map(|it| it.sequence).max();
         }
+    }
+
+    /// Takes a server out of the document, and deletes its copies of the keys.
+    pub(crate) fn forget_server(&mut self, node: NodeId) {
+        self.document.servers.remove(&node);
+        self.settings.remove_server(node);
     }
 
     /// Returns whether any member runs an activation command.

@@ -39,8 +39,7 @@ impl Group {
     /// Whether each server must show the maintenance page itself, because visitors reach the
     /// group's site directly, without a balancer.
     pub fn servers_show_maintenance_page(&self) -> bool {
-        let kind = self.settings.definition.as_ref().and_then(|definition| definition.layout.kind);
-        !self.is_watched() && kind.is_some_and(|kind| kind.is_site())
+        !self.is_watched() && self.document.kind.is_some_and(|kind| kind.is_site())
     }
 }
 

@@ -8,10 +8,14 @@ use crate::settings::command::ReplaceDocument;
 use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
-use baton_document::balancer_rules::check_new_name;
-use baton_document::definition::GroupDefinition;
+use baton_base::limits::WATCHERS_MAX;
+use baton_document::GroupDocument;
+use baton_document::checks::check_new_name;
 use baton_document::policy::cap::CapError;
 use baton_document::ports::slot_ports;
+use baton_document::stored::StoredDocument;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_spec::time_zone::TimeZone;
 use baton_traffic::site::domain::Domain;
 
 fn reject_if(condition: bool, reason: impl FnOnce() -> String) -> Result<(), CommandRejection> {
@@ -21,7 +25,7 @@ fn reject_if(condition: bool, reason: impl FnOnce() -> String) -> Result<(), Com
 impl ClusterState {
     /// Validates a change. Parts of the document that stay the same never cause a rejection.
     pub fn check_change(&self, replacement: &ReplaceDocument) -> Result<(), CommandRejection> {
-        let (name, new) = (&replacement.group, &replacement.definition);
+        let (name, new) = (&replacement.group, &replacement.document);
         let generation = self.document_generation(name);
         if replacement.expected_generation != generation {
             return Err(CommandRejection::Stale(Generation(generation)));
@@ -30,36 +34,27 @@ impl ClusterState {
             check_new_name(name, self.groups.keys()).map_err(CommandRejection::InvalidState)?;
         }
         let group = self.group_or_default(name);
-        if replacement.policy != group.policy {
-            self.check_new_policy(
-                name,
-                &Group { policy: replacement.policy.clone(), ..group.clone() },
-            )?;
+        if let Some(service) = &replacement.service {
+            group.check_service_change(service)?;
         }
-        let old = group.desired_definition();
-        if *new == old {
+        if new.policy != group.document.policy {
+            let document = group.document.clone().with_policy(new.policy.clone());
+            self.check_new_policy(name, &Group { document, ..group.clone() })?;
+        }
+        let old = group.desired_document();
+        if new.has_same_definition(&old) {
             return Ok(());
         }
         self.check_activation((name, &group), &old, new)?;
         self.check_definition(name, &old, new)?;
-        let (servers, balancers) = (&new.servers - &old.servers, &new.balancers - &old.balancers);
-        let builder = new.builder.filter(|_| new.builder != old.builder);
-        self.check_server_rights(
-            name,
-            &GroupDefinition { servers, balancers, builder, ..new.clone() },
-        )?;
+        self.check_server_rights(name, &old, new)?;
         self.check_ports_free(name, new)?;
-        reject_if(
-            old.layout.kind.is_some()
-                && old.layout.kind != new.layout.kind
-                && !group.members.is_empty(),
-            || {
-                format!(
-                    "the servers of {name} are prepared for its kind. Create another group on \
+        reject_if(old.kind.is_some() && old.kind != new.kind && !group.members.is_empty(), || {
+            format!(
+                "the servers of {name} are prepared for its kind. Create another group on \
                      another port, deploy there, and give it the domain, which moves in one step"
-                )
-            },
-        )?;
+            )
+        })?;
         self.check_domains(name, &old, new)?;
         self.check_servers(&group, &old, replacement)?;
         match group.counted_members().next() {
@@ -68,20 +63,123 @@ impl ClusterState {
         }
     }
 
+    /// Refuses a document that moves a port in use, or takes another group's domain. Both need an
+    /// admin who has seen the effect.
+    pub fn check_unconfirmed(&self, new: &GroupDocument) -> Result<(), CommandRejection> {
+        let (name, group) = (&new.name, self.group_or_default(&new.name));
+        let new =
+            self.replace_command((new, 0), |_| Ok(TimeZone::default()), String::new())?.document;
+        reject_if(
+            group.document.loses_port(&new) && group.counted_members().next().is_some(),
+            || {
+                format!(
+                    "{name} is in service on its port. To move it: baton group set {name} --port PORT"
+                )
+            },
+        )?;
+        match self.domains_of_other_groups(name, &new).first() {
+            Some((other, domain)) => Err(CommandRejection::InvalidState(format!(
+                "the group {other} has {domain}. To move it: baton group set {name} --domain {domain}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the keys of a document fit each other, and the group's balancers.
+    pub(crate) fn check_definition(
+        &self,
+        name: &GroupName,
+        old: &StoredDocument,
+        new: &StoredDocument,
+    ) -> Result<(), CommandRejection> {
+        new.check_service().map_err(CommandRejection::InvalidState)?;
+        let watcher = self.groups.get(name).and_then(|group| group.watchers.first());
+        if let Some(watcher) =
+            watcher.filter(|_| !old.has_external_balancer() && new.has_external_balancer())
+        {
+            return Err(CommandRejection::InvalidState(format!(
+                "{name} has its balancer on {}, and needs no --behind",
+                self.node_name(*watcher)
+            )));
+        }
+        if new.balancers.len() > WATCHERS_MAX {
+            return Err(CommandRejection::Limit(format!(
+                "a group has at most {WATCHERS_MAX} balancers"
+            )));
+        }
+        new.check_site().map_err(CommandRejection::InvalidState)
+    }
+
+    /// Checks that the join tokens of the added servers allow them to take part in the group.
+    pub(crate) fn check_server_rights(
+        &self,
+        name: &GroupName,
+        old: &StoredDocument,
+        new: &StoredDocument,
+    ) -> Result<(), CommandRejection> {
+        let builder = new.builder.iter().filter(|_| new.builder != old.builder);
+        let servers = new.servers.difference(&old.servers).chain(builder).map(|node| (node, true));
+        let balancers = new.balancers.difference(&old.balancers).map(|node| (node, false));
+        for (node, serves) in servers.chain(balancers) {
+            let member = self.members.get(node).filter(|it| !it.has_left);
+            let member = member.ok_or_else(|| {
+                CommandRejection::Unknown(format!("server {}", self.node_name(*node)))
+            })?;
+            if serves && member.role == MemberRole::Witness {
+                return Err(CommandRejection::InvalidState(format!(
+                    "{} is a witness, and runs no service",
+                    member.name
+                )));
+            }
+            let (scope, option) = match serves {
+                true => (&member.rights.groups, "group"),
+                false => (&member.rights.balancers, "balancer"),
+            };
+            if !scope.contains(name) {
+                let (server, option) = (member.name.clone(), format!("--{option} {name}"));
+                return Err(CommandRejection::GroupNotAllowed { server, option });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a port that another group has on one of the servers.
+    pub(crate) fn check_ports_free(
+        &self,
+        name: &GroupName,
+        new: &StoredDocument,
+    ) -> Result<(), CommandRejection> {
+        let ports =
+            |it: &StoredDocument| [it.port, it.second_port, it.front_port].into_iter().flatten();
+        for (other, Group { document, .. }) in
+            self.groups.iter().filter(|(other, _)| *other != name)
+        {
+            let port = ports(new).find(|port| ports(document).any(|it| it == *port));
+            if let Some((port, node)) = port.zip(new.servers.intersection(&document.servers).next())
+            {
+                return Err(CommandRejection::InvalidState(format!(
+                    "the group {other} has port {port} on {}",
+                    self.node_name(*node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
     fn check_activation(
         &self,
         (name, group): (&GroupName, &Group),
-        old: &GroupDefinition,
-        new: &GroupDefinition,
+        old: &StoredDocument,
+        new: &StoredDocument,
     ) -> Result<(), CommandRejection> {
-        if old.activation == new.activation {
+        if old.activation() == new.activation() {
             return Ok(());
         }
-        new.activation.check().map_err(CommandRejection::InvalidState)?;
-        let old_directory = old.activation.directory.as_ref();
-        let is_moved = new.activation.directory.as_ref() != old_directory;
+        new.activation().check().map_err(CommandRejection::InvalidState)?;
+        let old_directory = old.directory.as_ref();
+        let is_moved = new.directory.as_ref() != old_directory;
         // Servers of a group without a directory are not provisioned, and would keep the old one.
-        let is_fixed = !group.rollouts.is_empty() || new.activation.directory.is_none();
+        let is_fixed = !group.rollouts.is_empty() || new.directory.is_none();
         match old_directory.filter(|_| is_moved && is_fixed) {
             Some(directory) => Err(CommandRejection::InvalidState(format!(
                 "the servers of {name} show its release in {directory}. For another directory or \
@@ -95,7 +193,7 @@ impl ClusterState {
     pub fn domains_of_other_groups(
         &self,
         name: &GroupName,
-        new: &GroupDefinition,
+        new: &StoredDocument,
     ) -> Vec<(GroupName, Domain)> {
         let groups_sharing_balancer = self.groups.iter().filter(|(other, group)| {
             *other != name && new.balancers.iter().any(|node| group.lists_balancer(*node))
@@ -103,22 +201,19 @@ impl ClusterState {
         let other_domains = groups_sharing_balancer.flat_map(|(other, group)| {
             group.domains().iter().map(move |domain| (other.clone(), domain.clone()))
         });
-        other_domains
-            .filter(|(_, domain)| {
-                new.domains.as_ref().is_some_and(|domains| domains.names.contains(domain))
-            })
-            .collect()
+        other_domains.filter(|(_, domain)| new.domains.contains(domain)).collect()
     }
 
     fn check_domains(
         &self,
         name: &GroupName,
-        old: &GroupDefinition,
-        new: &GroupDefinition,
+        old: &StoredDocument,
+        new: &StoredDocument,
     ) -> Result<(), CommandRejection> {
-        let Some(domains) = new.domains.as_ref().filter(|domains| !domains.names.is_empty()) else {
+        if new.domains.is_empty() {
             return Ok(());
-        };
+        }
+        let domains = new.served_domains();
         domains.check().map_err(CommandRejection::Limit)?;
         reject_if(new.balancers.is_empty() && !old.balancers.is_empty(), || {
             format!(
@@ -129,8 +224,7 @@ impl ClusterState {
         for (other, domain) in self.domains_of_other_groups(name, new) {
             let (current_owner, ownership_text) =
                 (self.group(&other)?, format!("the group {other} has {domain}"));
-            let owner_definition = current_owner.desired_definition();
-            if let Some(node) = owner_definition.balancers.difference(&new.balancers).next() {
+            if let Some(node) = current_owner.document.balancers.difference(&new.balancers).next() {
                 return Err(CommandRejection::InvalidState(format!(
                     "{ownership_text} also on {}. To move it, name that balancer for {name}, too",
                     self.node_name(*node)
@@ -147,7 +241,7 @@ impl ClusterState {
                      without the domain, deploy to it, and then add the domain"
                 )
             })?;
-            (owner_definition.domains.unwrap_or_default().check_move(domains, &ownership_text))
+            (current_owner.document.served_domains().check_move(&domains, &ownership_text))
                 .map_err(CommandRejection::InvalidState)?;
         }
         Ok(())
@@ -156,10 +250,10 @@ impl ClusterState {
     fn check_servers(
         &self,
         group: &Group,
-        old: &GroupDefinition,
+        old: &StoredDocument,
         replacement: &ReplaceDocument,
     ) -> Result<(), CommandRejection> {
-        let (name, new) = (&replacement.group, &replacement.definition);
+        let (name, new) = (&replacement.group, &replacement.document);
         let removed_servers = &old.servers - &new.servers;
         if !removed_servers.iter().any(|node| group.counts(*node)) {
             return Ok(());
@@ -175,7 +269,7 @@ impl ClusterState {
         reject_if(count == 0, || {
             format!("{name} would have no server. To stop its service: baton group remove {name}")
         })?;
-        match replacement.policy.max_unavailable.limit(count) {
+        match replacement.document.policy.cap().limit(count) {
             Ok(_) | Err(CapError::SingleServer) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -184,11 +278,11 @@ impl ClusterState {
     fn check_in_service(
         &self,
         (name, group): (&GroupName, &Group),
-        old: &GroupDefinition,
-        new: &GroupDefinition,
+        old: &StoredDocument,
+        new: &StoredDocument,
     ) -> Result<(), CommandRejection> {
         let has_two_ports = group.members.values().any(|member| member.ports.has_second_port())
-            || new.layout.second_port.is_some();
+            || new.second_port.is_some();
         old.check_local_balancer(name, new, has_two_ports)
             .map_err(CommandRejection::InvalidState)?;
         reject_if(
@@ -203,10 +297,10 @@ impl ClusterState {
                 )
             },
         )?;
-        if !old.layout.loses_port(&new.layout) {
+        if !old.loses_port(new) {
             return Ok(());
         }
-        reject_if(new.layout.port.is_none(), || format!("the service of {name} needs its port"))?;
+        reject_if(new.port.is_none(), || format!("the service of {name} needs its port"))?;
         // A paused or blocked rollout may need a port to be fixed, so it is no conflict.
         if let Some(rollout) = group.active_rollout().filter(|rollout| {
             !matches!(rollout.phase, RolloutPhase::Paused { .. } | RolloutPhase::Blocked { .. })
@@ -217,19 +311,17 @@ impl ClusterState {
             .members
             .values()
             .map(|member| slot_ports(member.ports))
-            .chain([[old.layout.port, old.layout.second_port]]);
+            .chain([[old.port, old.second_port]]);
         // A slot cannot take the port that the other slot has now.
         let mut swapped_ports = current_ports.filter_map(|[first, second]| {
-            second
-                .filter(|_| second == new.layout.port)
-                .or(first.filter(|_| first == new.layout.second_port))
+            second.filter(|_| second == new.port).or(first.filter(|_| first == new.second_port))
         });
         if let Some(port) = swapped_ports.next() {
             return Err(CommandRejection::InvalidState(format!(
                 "the other slot of {name} has port {port}. Move or remove that one first"
             )));
         }
-        let has_new_port = old.layout.port != new.layout.port || new.layout.second_port.is_some();
+        let has_new_port = old.port != new.port || new.second_port.is_some();
         match group.shared_watchers().find(|node| has_new_port && !new.balancers.contains(node)) {
             Some(node) => Err(CommandRejection::InvalidState(format!(
                 "the balancer on {0} follows a new port only while the group names it: baton \

@@ -155,7 +155,9 @@ impl JobScheduler {
             self.blocked_runs.insert(id.clone(), reason.clone());
             return Some(missed_once(id.due, reason.clone()));
         }
-        if !is_job_unchanged && (poll.group.policy.jobs_off || poll.group.maintenance().is_some()) {
+        if !is_job_unchanged
+            && (!poll.group.document.policy.jobs || poll.group.maintenance().is_some())
+        {
             return Some(missed_once(id.due, "jobs were turned off at that moment".to_owned()));
         }
         let release = poll.group.job_schedule.release?;

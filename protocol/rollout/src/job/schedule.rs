@@ -33,11 +33,11 @@ impl ClusterState {
     pub fn desired_jobs<'a>(&'a self, group: &'a Group) -> DesiredJobs<'a> {
         let release = group
             .release_in_service()
-            .filter(|_| !group.policy.jobs_off && group.maintenance().is_none());
+            .filter(|_| group.document.policy.jobs && group.maintenance().is_none());
         let registered = release.and_then(|release| self.releases.get(&release));
         let summaries = registered.map(|it| it.header.jobs.as_slice()).unwrap_or_default();
         let release = release.filter(|_| !summaries.is_empty());
-        DesiredJobs { release, summaries, zone: &group.policy.time_zone }
+        DesiredJobs { release, summaries, zone: &group.document.policy.time_zone }
     }
 
     /// Returns the runs that have not ended, of all groups.

@@ -190,8 +190,8 @@ impl ClusterState {
             ClusterCommand::Live { incarnation } => self.set_incarnation(by, *incarnation),
             ClusterCommand::AllotVoter { node } => self.allot_voter(index, *node),
             ClusterCommand::Remove { node, .. } => self.remove(*node, TokenOnRemoval::Withdrawn),
-            ClusterCommand::SetGroup { group, change, .. } => {
-                self.edit_document(group, None, |cluster| cluster.set_group(group, change))
+            ClusterCommand::SetGroupV7(command) => {
+                self.edit_document(&command.group, None, |cluster| cluster.set_group(command))
             }
             ClusterCommand::JoinGroup { group, ports, incarnation, has_activation } => {
                 self.check_incarnation(by, *incarnation)?;

@@ -113,37 +113,14 @@ pub(crate) fn describe(
         ClusterCommand::AllotVoter { node: voter } => {
             (None, format!("make {} a voter", node_name(voter)))
         }
-        ClusterCommand::SetGroup { group, person, .. } => {
-            (Some(person), format!("change the policy of group {group}"))
+        ClusterCommand::SetGroupV7(command) => {
+            (Some(&command.person), format!("change the policy of group {}", command.group))
         }
         ClusterCommand::RemoveGroup(GroupRemoval::Order { group, person }) => {
             (Some(person), format!("remove group {group}"))
         }
-        ClusterCommand::Settings(SettingsCommand::Define(request)) => {
-            let servers = Vec::from_iter(
-                request
-                    .added
-                    .servers
-                    .iter()
-                    .chain(&request.added.balancers)
-                    .take(20)
-                    .map(node_name),
-            );
-            let servers_text = if servers.is_empty() {
-                String::new()
-            } else {
-                format!(" on {}", servers.join(", "))
-            };
-            let domains =
-                request.added.domains.as_ref().map(|it| format!(", with {}", it.describe()));
-            (
-                Some(&request.person),
-                format!(
-                    "define group {}{servers_text}{}",
-                    request.group,
-                    domains.unwrap_or_default()
-                ),
-            )
+        ClusterCommand::Settings(SettingsCommand::DefineV7(request)) => {
+            (Some(&request.person), request.describe(cluster))
         }
         ClusterCommand::Settings(SettingsCommand::Replace(_) | SettingsCommand::Seat(_)) => {
             return None;

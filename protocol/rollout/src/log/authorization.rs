@@ -113,8 +113,8 @@ impl ClusterCommand {
                 RequiredRole::Operator(Some(&report.group))
             }
             // Otherwise an operator of one group could run code on the servers of all others.
-            Self::Settings(SettingsCommand::Define(request)) => {
-                RequiredRole::Operator((!request.added.names_servers()).then_some(&request.group))
+            Self::Settings(SettingsCommand::DefineV7(request)) => {
+                RequiredRole::Operator((!request.names_servers()).then_some(&request.group))
             }
             Self::Prefetch(request) | Self::RemoveRelease(request) => {
                 RequiredRole::Operator(Some(&request.group))
@@ -129,7 +129,7 @@ impl ClusterCommand {
                     operation: *order,
                 })
             }
-            Self::SetGroup { group, .. }
+            Self::SetGroupV7(crate::group::stored_v7::SetGroup { group, .. })
             | Self::Restart { group, .. }
             | Self::RemoveGroup(GroupRemoval::Order { group, .. })
             | Self::Quarantine { group, .. }
@@ -167,7 +167,7 @@ impl Member {
             // Behind an external balancer, each local one serves only its own server, so the right
             // to join the group is enough.
             ClusterCommand::WatchBalancer { group, on: true, .. }
-                if cluster.groups.get(group).is_some_and(|it| it.external_balancer().is_some()) =>
+                if cluster.groups.get(group).is_some_and(|it| it.has_external_balancer()) =>
             {
                 (group, &self.rights.groups, "group")
             }
@@ -312,7 +312,7 @@ mod tests {
     use crate::permit::state::PermitKind;
     use crate::tests::{TestCluster, key, node, test_signer};
     use baton_base::id::{LogIndex, MeshId};
-    use baton_document::policy::PolicyChange;
+    use baton_document::stored_v7::PolicyChange;
     use baton_mesh::trust::credential::{Rights, Scope, SignedCredential, Signer};
     use baton_mesh::trust::key::SecretKey;
 
@@ -356,11 +356,11 @@ mod tests {
         fn set_cap(&self, cap: &str) -> ClusterCommand {
             let max_unavailable = Some(cap.parse().unwrap());
             let change = PolicyChange { max_unavailable, ..PolicyChange::default() };
-            ClusterCommand::SetGroup { group: self.group.clone(), change, person: String::new() }
+            self.policy_command(&self.group, change)
         }
 
         fn cap(&self) -> String {
-            self.cluster.groups()[&self.group].policy.max_unavailable.to_string()
+            self.cluster.groups()[&self.group].document.policy.cap().to_string()
         }
     }
 

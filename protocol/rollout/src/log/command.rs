@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::group::absence::PresenceChange;
 use crate::group::removal::GroupRemoval;
+use crate::group::stored_v7::SetGroup;
 use crate::health::state::HealthRecord;
 use crate::job::state::JobCommand;
 use crate::maintenance::state::{MaintenanceKind, WorkState};
@@ -32,7 +33,6 @@ use baton_base::id::{
 };
 use baton_base::level::Level;
 use baton_base::slot::Slot;
-use baton_document::policy::PolicyChange;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::certificate::{NodeCertificate, ServerRights, SignedGrant};
@@ -71,11 +71,14 @@ pub enum ClusterCommand {
     },
     /// Announces that a member's daemon has started again. The incarnation must be higher than the
     /// last one.
-    Live { incarnation: Incarnation },
+    Live {
+        incarnation: Incarnation,
+    },
     /// Selects a member to become a voter. The index of this entry becomes the voter's id.
-    AllotVoter { node: NodeId },
-    /// Sets the policy of a group, and creates the group if necessary.
-    SetGroup { group: GroupName, change: PolicyChange, person: String },
+    AllotVoter {
+        node: NodeId,
+    },
+    SetGroupV7(SetGroup),
     /// Adds the submitting member to a group, whose service it then runs. Creates the group if
     /// necessary.
     JoinGroup {
@@ -106,7 +109,11 @@ pub enum ClusterCommand {
         nonce: Nonce,
     },
     /// Closes a permit. The holder's service is back, or was never taken down.
-    Close { permit: PermitId, incarnation: Incarnation, proof: CloseProof },
+    Close {
+        permit: PermitId,
+        incarnation: Incarnation,
+        proof: CloseProof,
+    },
     /// Reports that the holder could not bring the release into service.
     Fail {
         permit: PermitId,
@@ -157,7 +164,10 @@ pub enum ClusterCommand {
     },
     /// Removes a node from the mesh. An open permit of the node stays, and still counts against the
     /// cap.
-    Remove { node: NodeId, person: String },
+    Remove {
+        node: NodeId,
+        person: String,
+    },
     /// Excludes a node that has long been unhealthy from a group's count, or includes it again.
     Quarantine {
         group: GroupName,
@@ -255,7 +265,10 @@ pub enum ClusterCommand {
         person: String,
     },
     /// Withdraws a join token, so that it admits no more servers.
-    WithdrawToken { token: KeyId, person: String },
+    WithdrawToken {
+        token: KeyId,
+        person: String,
+    },
     /// Lets a server take part in more groups than its join token allows.
     ExtendRights {
         node: NodeId,
@@ -300,7 +313,7 @@ impl ClusterCommand {
     /// Returns the free-text fields, whose length is limited.
     pub fn texts(&self) -> impl Iterator<Item = &str> {
         let (first, second) = match self {
-            Self::SetGroup { person, .. }
+            Self::SetGroupV7(SetGroup { person, .. })
             | Self::Steer { person, .. }
             | Self::Restart { person, .. }
             | Self::LeaveGroup { person, .. }
@@ -322,7 +335,7 @@ impl ClusterCommand {
             | Self::Depart(Departure::Leave { person } | Departure::Dismiss { person, .. })
             | Self::Quarantine { person, .. } => (Some(person), None),
             Self::CreateRollout(new_rollout) => (Some(&new_rollout.person), None),
-            Self::Settings(SettingsCommand::Define(request)) => (Some(&request.person), None),
+            Self::Settings(SettingsCommand::DefineV7(request)) => (Some(&request.person), None),
             Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
             Self::Settings(SettingsCommand::Replace(request)) => (Some(&request.person), None),
             Self::Settings(SettingsCommand::Suspend(request)) => {

@@ -147,6 +147,7 @@ impl Group {
             watchers: BTreeSet::new(),
             balancers: Default::default(),
             health: GroupHealth::default(),
+            document: self.document.without_servers(),
             settings: self.settings.for_new_mesh(),
             ..self.clone()
         };

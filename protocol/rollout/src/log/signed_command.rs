@@ -237,7 +237,11 @@ mod tests {
 
     fn operator_command() -> ClusterCommand {
         let (group, change) = ("web".parse().unwrap(), Default::default());
-        ClusterCommand::SetGroup { group, change, person: "ann".to_owned() }
+        ClusterCommand::SetGroupV7(crate::group::stored_v7::SetGroup {
+            group,
+            change,
+            person: "ann".to_owned(),
+        })
     }
 
     fn sign(command: ClusterCommand) -> SignedCommand {

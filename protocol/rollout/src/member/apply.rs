@@ -206,9 +206,9 @@ impl ClusterState {
             {
                 permit.also_counts_in.insert(name.clone());
             }
-            group.settings.remove_server(node);
+            group.forget_server(node);
             group.settings.edits.dismissed.remove(&node);
-            group.settings.definition.iter_mut().for_each(|it| _ = it.balancers.remove(&node));
+            group.document.balancers.remove(&node);
             let (former_member, was_watcher) =
                 (group.members_mut().remove(&node), group.watchers.remove(&node));
             if former_member.is_some() || was_watcher {

@@ -67,7 +67,7 @@ impl Group {
     /// Returns the cap for rollouts. A single server needs no consent to downtime if it runs two
     /// instances side by side, or if its admin's activation command reloads the service.
     fn cap(&self) -> Cap {
-        let cap = self.policy.max_unavailable;
+        let cap = self.document.policy.cap();
         // Ignore servers that are not counted: no rollout reaches them, and a dead server cannot
         // report a second port.
         let keeps_serving = self.members.values().all(|member| {
@@ -116,7 +116,7 @@ impl Group {
     /// # Errors
     /// The cap lets none of the current members go out of service.
     pub fn maintenance_limit(&self) -> Result<u32, CapError> {
-        self.limit_of(self.policy.max_unavailable, self.counted_members().count())
+        self.limit_of(self.document.policy.cap(), self.counted_members().count())
     }
 }
 

@@ -28,7 +28,8 @@ impl ClusterState {
         node: NodeId,
     ) -> Option<&ZoneName> {
         let zone = self.zone_of(node).filter(|_| {
-            group.policy.zones != ZonePolicy::Ignore && !mutant::active(Mutant::ZoneEmptied)
+            group.document.policy.zones != ZonePolicy::Ignore
+                && !mutant::active(Mutant::ZoneEmptied)
         })?;
         let (same_zone, other_zones): (Vec<_>, Vec<_>) = group
             .counted_members()
@@ -67,7 +68,7 @@ impl ClusterState {
         holders: &BTreeSet<NodeId>,
         default_next: NodeId,
     ) -> BTreeSet<NodeId> {
-        if group.policy.zones != ZonePolicy::OneByOne || group.is_rolling_back() {
+        if group.document.policy.zones != ZonePolicy::OneByOne || group.is_rolling_back() {
             return pending_members.clone();
         }
         let is_in_begun_zone = |node: &&NodeId| {
@@ -92,7 +93,7 @@ mod tests {
     use crate::permit::state::PermitKind::Restart;
     use crate::tests::{TestCluster, node};
     use baton_base::id::Incarnation;
-    use baton_document::policy::PolicyChange;
+    use baton_document::stored_v7::PolicyChange;
 
     /// Returns a rollout on seven servers, of which three may be down. The first two are in zone a,
     /// and the others in b.
@@ -113,10 +114,7 @@ mod tests {
             );
         }
         let change = PolicyChange { zones, ..PolicyChange::default() };
-        mesh.submit_ok(
-            1,
-            ClusterCommand::SetGroup { group: mesh.group.clone(), change, person: String::new() },
-        );
+        mesh.submit_ok(1, mesh.policy_command(&mesh.group, change));
         mesh
     }
 

@@ -15,9 +15,8 @@ impl ClusterState {
     /// Returns whether the log allows a plain release for a group. In a group of a kind, or after a
     /// release with a `baton.toml`, files without one are more likely a mistake than an artifact.
     pub fn allows_plain_release(&self, group: &Group) -> bool {
-        let definition = group.settings.definition.as_ref();
         let active_release = group.active_rollout().map(|rollout| rollout.release);
-        definition.is_none_or(|definition| definition.layout.kind.is_none())
+        group.document.kind.is_none()
             && group.completed.iter().copied().chain(active_release).all(|it| self.is_plain(it))
     }
 

@@ -108,7 +108,7 @@ impl ClusterState {
         let is_plain = self.level >= Level::EIGHTH
             && group.stable.is_some_and(|release| self.is_plain(release));
         let default = if is_plain { KEEP_PLAIN_DEFAULT } else { KEEP_DEFAULT };
-        group.policy.keep_releases.unwrap_or(default)
+        group.document.policy.keep_releases.unwrap_or(default)
     }
 
     pub fn release_history(&self, name: &GroupName) -> Option<ReleaseHistory> {

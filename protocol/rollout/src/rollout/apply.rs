@@ -281,7 +281,7 @@ impl ClusterState {
             rollout.previous.is_some()
                 && self.pending_members(group, rollout.release).next().is_none()
         };
-        !group.policy.watch_period.is_zero()
+        !group.document.policy.watch.is_zero()
             && !group.is_rolling_back()
             && group.active_rollout().is_some_and(has_arrived)
     }

@@ -53,7 +53,7 @@ impl Group {
     /// Returns whether a new release would be rolled out blue-green. The first release has no blue
     /// to run beside.
     pub fn is_blue_green(&self) -> bool {
-        self.policy.strategy == RolloutStrategy::BlueGreen && self.stable.is_some()
+        self.document.policy.strategy == RolloutStrategy::BlueGreen && self.stable.is_some()
     }
 
     /// Returns the first step of a rollout of `release`, if it is blue-green. A restart goes server
@@ -84,7 +84,7 @@ impl Group {
             _ if rollout.is_rolling_back() => None,
             SwitchStep::Preparing => self.active_rollout().map(|it| Standby::Green(it.release)),
             SwitchStep::Overlapping | SwitchStep::Switched => {
-                Some(Standby::Blue(rollout.previous?, self.policy.keep_blue))
+                Some(Standby::Blue(rollout.previous?, self.document.policy.keep))
             }
         }
     }
@@ -112,8 +112,8 @@ impl ClusterState {
     pub fn blue_green_blocker(&self, name: &GroupName, group: &Group) -> Option<String> {
         let is_needed = group.active_rollout().map_or(group.is_blue_green(), Rollout::is_preparing);
         let node = self.node_name(is_needed.then(|| group.member_without_second_port())??);
-        let remedy = match &group.settings.definition {
-            Some(definition) if definition.layout.second_port.is_none() => {
+        let remedy = match group.document.second_port {
+            None if group.is_defined => {
                 format!("Give the group a second one: baton group set {name} --second-port PORT")
             }
             _ => format!(

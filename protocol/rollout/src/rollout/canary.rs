@@ -44,8 +44,8 @@ impl CanaryStage {
 impl Group {
     /// Returns the policy whose strategy, stages and gates apply to `rollout`.
     pub fn policy_of(&self, rollout: &Rollout) -> Cow<'_, Policy> {
-        let own_policy = rollout.canary.map(|share| self.policy.with_canary(share));
-        own_policy.map_or(Cow::Borrowed(&self.policy), Cow::Owned)
+        let own_policy = rollout.canary.map(|share| self.document.policy.with_canary(share));
+        own_policy.map_or(Cow::Borrowed(&self.document.policy), Cow::Owned)
     }
 
     /// Stages try a new release beside an old one. They must not slow down a rollback.
@@ -55,7 +55,7 @@ impl Group {
 
     /// Returns the policy of the active rollout, or else that of the next one.
     pub fn active_policy(&self) -> Cow<'_, Policy> {
-        self.active_rollout().map_or(Cow::Borrowed(&self.policy), |it| self.policy_of(it))
+        self.active_rollout().map_or(Cow::Borrowed(&self.document.policy), |it| self.policy_of(it))
     }
 
     /// Returns the group as a new rollout with this `canary` would find it.
@@ -64,7 +64,7 @@ impl Group {
         let mut group = self.clone();
         group.rollouts.iter_mut().for_each(|rollout| rollout.canary = None);
         if let Some(share) = canary {
-            group.policy = self.policy.with_canary(share);
+            group.document.policy = self.document.policy.with_canary(share);
         }
         group
     }
@@ -72,8 +72,8 @@ impl Group {
     /// Returns whether a canary of one rollout would reach users sooner than the group's own stages
     /// or its blue-green switch allow. A key that may only deploy must not get around those.
     pub(crate) fn is_loosened_by_canary(&self, share: u8) -> bool {
-        match self.policy.stages[..] {
-            [_] => self.policy.strategy == RolloutStrategy::BlueGreen,
+        match self.document.policy.stages[..] {
+            [_] => self.document.policy.strategy == RolloutStrategy::BlueGreen,
             [first, _] => share > first,
             _ => true,
         }
@@ -98,9 +98,9 @@ impl Group {
         // Count the servers that have yet to update, so that the share grows toward its target and
         // never exceeds it.
         let canaries = unproven_releases.count().max(self.servers_for(share));
-        let (weight, stable_weight) = match self.external_balancer() {
-            Some(_) => Weight::within_server(share, canaries, self.counted_members().count()),
-            None => (
+        let (weight, stable_weight) = match self.has_external_balancer() {
+            true => Weight::within_server(share, canaries, self.counted_members().count()),
+            false => (
                 Weight::for_share(share, canaries, self.counted_members().count() - canaries),
                 None,
             ),
@@ -119,7 +119,7 @@ impl Group {
     pub(crate) fn check_share_kept(&self, changed_group: &Self) -> Result<(), CommandRejection> {
         let Some(CanaryStage { share, .. }) = self.canary_stage() else { return Ok(()) };
         let is_kept = changed_group.canary_stage().is_some_and(|stage| stage.share <= share);
-        if is_kept || changed_group.policy.strategy != RolloutStrategy::Canary {
+        if is_kept || changed_group.document.policy.strategy != RolloutStrategy::Canary {
             return Ok(());
         }
         Err(CommandRejection::Policy(format!(
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::log::command::{ClusterCommand, NewRollout, RolloutOperation};
     use crate::tests::TestCluster;
-    use baton_document::policy::PolicyChange;
+    use baton_document::stored_v7::PolicyChange;
 
     #[test]
     fn canary_of_one_rollout_waits_for_approval_and_leaves_the_policy_alone() {
@@ -169,7 +169,10 @@ mod tests {
         let group = &mesh.cluster.groups()[&mesh.group];
         assert_eq!(group.active_canary_stage().unwrap().share, 5);
         assert!(mesh.cluster.gated_stage(group).is_some() && group.active_gates()[0].is_approval());
-        assert_eq!((&group.policy.stages, group.policy.gates.len()), (&vec![100], 0));
+        assert_eq!(
+            (&group.document.policy.stages, group.document.policy.gates.len()),
+            (&vec![100], 0)
+        );
         mesh.steer(RolloutOperation::Abort).unwrap();
         let group = &mesh.cluster.groups()[&mesh.group];
         assert_eq!(group.canary_stage().unwrap().share, 5, "an abort sends no more users");
@@ -199,10 +202,7 @@ mod tests {
         let (strategy, stages) = (Some(RolloutStrategy::Canary), Some(stages.to_vec()));
         let soak = Some(core::time::Duration::from_secs(1));
         let change = PolicyChange { strategy, stages, soak, ..PolicyChange::default() };
-        mesh.submit_ok(
-            1,
-            ClusterCommand::SetGroup { group: mesh.group.clone(), change, person: String::new() },
-        );
+        mesh.submit_ok(1, mesh.policy_command(&mesh.group, change));
         mesh
     }
 
@@ -240,10 +240,8 @@ mod tests {
         mesh.update(2);
         mesh.steer(RolloutOperation::Abort).unwrap();
         let change = PolicyChange { stages: Some(vec![25, 100]), ..PolicyChange::default() };
-        let (group, person) = (mesh.group.clone(), String::new());
-        assert!(
-            mesh.submit(1, ClusterCommand::SetGroup { group, change, person }).outcome.is_err()
-        );
+        let group = mesh.group.clone();
+        assert!(mesh.submit(1, mesh.policy_command(&group, change)).outcome.is_err());
         let stable = mesh.cluster.groups()[&mesh.group].stable.unwrap();
         mesh.submit_ok(1, ClusterCommand::CreateRollout(mesh.rollback(stable)));
         assert_eq!(weight(&mesh), Some(5));

@@ -59,7 +59,7 @@ impl ClusterState {
         let tasks = group.tasks_for_rollout(new_rollout.release, task_summaries);
         let skips_stages = group.skips_stages(new_rollout.release);
         let canary = new_rollout.canary.filter(|_| !skips_stages);
-        let last_stage = group.policy.stages.len().saturating_sub(1);
+        let last_stage = group.document.policy.stages.len().saturating_sub(1);
         let has_owner = matches!(verified.command, ClusterCommand::CreateRollout(_));
         let mut rollout = Rollout {
             id,

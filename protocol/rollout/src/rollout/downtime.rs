@@ -73,7 +73,7 @@ impl ClusterState {
             return None;
         };
         let needs_consent = group.members.get(last_server)?.ports.side_by_side.is_none()
-            && !group.policy.max_unavailable.allow_downtime
+            && !group.document.policy.allow_downtime
             && !group.can_switch_files;
         // Some member must be unreachable or not counted, and an unreachable one must be allowed to
         // become absent.

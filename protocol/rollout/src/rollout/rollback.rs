@@ -82,7 +82,7 @@ impl RollbackRule<'_> {
         let can_run_side_by_side =
             group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
         let is_downtime_allowed =
-            self.limits.allow_downtime || group.policy.max_unavailable.allow_downtime;
+            self.limits.allow_downtime || group.document.policy.allow_downtime;
         !(is_release_failing
             || can_run_side_by_side
             || is_downtime_allowed
@@ -147,7 +147,7 @@ impl ClusterState {
 
     /// Returns how long a service of the group must be ready now before it counts as available.
     pub fn min_healthy(&self, group: &Group) -> Duration {
-        let configured_time = group.policy.min_healthy;
+        let configured_time = group.document.policy.min_healthy;
         // The first server of a judged rollback needs the time in which the error guard sees it.
         let is_on_trial = self.is_judged_rollback(group)
             && group.active_rollout().is_some_and(|rollout| {

@@ -47,7 +47,10 @@ impl ClusterState {
                 ))
                 .with_topic(format!("{version}:{}", rollout.id))
                 .with_fix(Fix::deploy_project(name).hint("best, deploy a correction"))
-                .unless_intended((name, group.intended()), "if you have undone the task's work")
+                .unless_intended(
+                    (name, &group.document.intended),
+                    "if you have undone the task's work",
+                )
         });
         stop.or_else(|| {
             Some(ProblemKind::Rollback.with_message(self.describe_tasks_since(group, release)?))

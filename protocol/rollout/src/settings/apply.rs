@@ -14,7 +14,7 @@ impl ClusterState {
         command: &SettingsCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         match command {
-            SettingsCommand::Define(request) => {
+            SettingsCommand::DefineV7(request) => {
                 self.edit_document(&request.group, None, |cluster| cluster.define(request))
             }
             SettingsCommand::Replace(request) => self.replace_document(request),

@@ -11,7 +11,7 @@ use crate::state::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_base::secret::Secret;
-use baton_document::definition::BuildLocation;
+use baton_document::stored::StoredDocument;
 use baton_mesh::trust::key::SecretKey;
 use baton_release::header::Header;
 
@@ -64,13 +64,12 @@ impl ClusterState {
 
     /// Returns the member that the group's definition names as its builder.
     pub fn builder_of(&self, name: &GroupName) -> Option<NodeId> {
-        self.resolve_builder(self.groups.get(name)?.settings.definition.as_ref()?.builder?)
+        self.present_builder(&self.groups.get(name)?.document)
     }
 
-    /// Returns the server that `location` names, as long as it is a member.
-    pub fn resolve_builder(&self, location: BuildLocation<NodeId>) -> Option<NodeId> {
-        let BuildLocation::Server(node) = location else { return None };
-        self.members.get(&node).filter(|it| !it.has_left).map(|_| node)
+    /// Returns the builder of a document, as long as it is a member.
+    pub fn present_builder(&self, document: &StoredDocument) -> Option<NodeId> {
+        document.builder.filter(|node| self.members.get(node).is_some_and(|it| !it.has_left))
     }
 
     /// Returns the variables to hand to the server `requester`, or `None` unless it is the group's

@@ -8,13 +8,14 @@ use super::consistency::ConsistencyReport;
 use super::keys::SharedKey;
 use super::snippets::SnippetsCommand;
 use super::state::KeyCopies;
-use crate::group::definition::DefineGroup;
+use crate::group::stored_v7::DefineGroup;
 use crate::group::suspension::SuspensionCommand;
 use crate::worker::apply::LeaseChange;
 use baton_base::codec::{Field, Variant};
-use baton_base::id::{GroupName, KeyId, RevisionId};
-use baton_document::definition::GroupDefinition;
-use baton_document::policy::Policy;
+use baton_base::id::{GroupName, KeyId, RevisionId, ServiceName};
+
+use baton_document::stored::StoredDocument;
+use baton_document::stored_v7;
 use baton_mesh::trust::sealing::SealedBox;
 
 /// Command that replaces a group's document. Server names are resolved to ids, and the time zone to
@@ -29,19 +30,22 @@ pub struct ReplaceDocument {
     /// The `generation` in the admin's file: the one at which the file was printed.
     #[serde(rename = "printed_at")]
     pub printed_generation: Option<u64>,
-    pub definition: GroupDefinition,
-    pub policy: Policy,
+    #[serde(with = "stored_v7::document")]
+    pub document: StoredDocument,
     pub person: String,
     /// Whether each balancer checks its domains again, as after a correction of DNS.
     #[serde(with = "baton_base::codec::Field::<7>")]
     pub checks_certificates: bool,
+    /// Service whose releases the group takes from now on. It is no key of the document, because
+    /// the first rollout sets it, too.
+    #[serde(with = "Field::<8>")]
+    pub service: Option<ServiceName>,
 }
 
 /// Command about the settings of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingsCommand {
-    /// Defines a group, or adds to its definition.
-    Define(DefineGroup),
+    DefineV7(DefineGroup),
     /// Changes `vars` and variables.
     Change(SealedChange),
     /// Passes encryption keys on to servers that joined later.

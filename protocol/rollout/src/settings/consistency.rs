@@ -35,10 +35,7 @@ impl Group {
 
     /// Returns whether servers in service may share directories that a new one must have, too.
     pub fn may_share_storage(&self) -> bool {
-        let layout = self.settings.definition.as_ref().map(|definition| &definition.layout);
-        layout
-            .is_some_and(|layout| !layout.persist.is_empty() && layout.separate_files != Some(true))
-            && self.stable.is_some()
+        !self.document.persist.is_empty() && !self.document.separate_files && self.stable.is_some()
     }
 }
 
@@ -50,7 +47,7 @@ impl ClusterState {
             && group.stable.is_some()
             && group.counted_members().next().is_some()
             && group.settings.consistency.get(&node) != Some(&Consistency::Waived)
-            && !group.policy.error_guard_off
+            && group.document.policy.error_guard
             // A page request would reach the database that an admin is working on.
             && group.maintenance().is_none()
             && !mutant::active(Mutant::BrokenNewServerServes)

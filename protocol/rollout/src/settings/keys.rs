@@ -142,9 +142,6 @@ impl ReplicatedSettings {
     pub(crate) fn remove_server(&mut self, node: NodeId) {
         self.consistency.remove(&node);
         self.edits.leaving.remove(&node);
-        if let Some(definition) = &mut self.definition {
-            definition.servers.remove(&node);
-        }
         if self.keys.values().any(|it| it.servers.contains_key(&node)) {
             Arc::make_mut(&mut self.keys).values_mut().for_each(|it| _ = it.servers.remove(&node));
         }
@@ -156,8 +153,7 @@ impl ClusterState {
     /// operator or its join token must have named that specific group.
     pub fn may_read(&self, name: &GroupName, node: NodeId) -> bool {
         let is_in_group = self.groups.get(name).is_some_and(|group| {
-            group.members.contains_key(&node)
-                || group.settings.definition.as_ref().is_some_and(|it| it.servers.contains(&node))
+            group.members.contains_key(&node) || group.document.servers.contains(&node)
         });
         let member = self.members.get(&node).filter(|it| !it.has_left);
         is_in_group
@@ -169,11 +165,10 @@ impl ClusterState {
     /// Returns the servers that may read the variables of a group.
     pub fn readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
         let Some(group) = self.groups.get(name) else { return BTreeSet::new() };
-        let defined_servers = group.settings.definition.iter().flat_map(|it| &it.servers);
         group
             .members
             .keys()
-            .chain(defined_servers)
+            .chain(&group.document.servers)
             .copied()
             .filter(|node| self.may_read(name, *node))
             .collect_set()

@@ -37,7 +37,7 @@ impl Group {
     pub fn snippet_targets(&self, node: NodeId) -> BTreeSet<SnippetTarget> {
         let Some(snippets) = &self.settings.snippets else { return BTreeSet::new() };
         let serves = self.members.contains_key(&node);
-        let is_proxy = (serves && self.external_balancer().is_some())
+        let is_proxy = (serves && self.has_external_balancer())
             || (self.lists_balancer(node) && self.has_balancer_site());
         &SnippetTarget::for_role(serves, is_proxy) & &snippets.targets
     }
@@ -47,8 +47,8 @@ impl ClusterState {
     /// Returns the servers and the balancers of a group. Each can decrypt all snippets, so that
     /// these survive the loss of the only balancer.
     pub(crate) fn snippet_readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
-        let definition = self.groups.get(name).and_then(|group| group.settings.definition.as_ref());
-        let balancers = definition.into_iter().flat_map(|definition| &definition.balancers);
+        let balancers =
+            self.groups.get(name).into_iter().flat_map(|group| &group.document.balancers);
         let current_balancers =
             balancers.filter(|node| self.members.get(node).is_some_and(|member| !member.has_left));
         current_balancers.copied().chain(self.readers(name)).collect_set()

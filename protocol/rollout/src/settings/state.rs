@@ -10,7 +10,7 @@ use baton_base::codec::{Field, Variant};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{KeyId, LogIndex, NodeId, RevisionId};
 use baton_base::time::UnixTime;
-use baton_document::definition::GroupDefinition;
+
 use baton_mesh::trust::sealing::SealedBox;
 use baton_traffic::site::snippets::{SNIPPETS_NOUN, SnippetTarget};
 
@@ -33,8 +33,8 @@ pub struct DocumentEdits {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicatedSettings {
-    /// The group's definition, or `None` if only the `node.toml` files of its servers describe it.
-    pub definition: Option<GroupDefinition>,
+    /// Has a value only while the group is [encoded or decoded](crate::group::stored_v7).
+    pub(crate) definition_v7: Option<baton_document::stored_v7::GroupDefinition>,
     /// Revision that the last rollout has completed.
     pub in_force: RevisionId,
     /// Revision with all changes, including those that wait for a rollout.
@@ -126,7 +126,7 @@ impl ReplicatedSettings {
         let vars = self.revision(self.in_force).vars.clone();
         let revision = Arc::new(Revision { vars, variables: BTreeMap::new() });
         Self {
-            definition: self.definition.as_ref().map(GroupDefinition::without_servers),
+            definition_v7: None,
             in_force: self.in_force,
             newest: self.in_force,
             revisions: (!revision.vars.is_empty())

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use super::command::{SettingsActivation, SettingsCommand};
 use super::edit::SettingsEdit;
-use crate::group::definition::DefineGroup;
 use crate::group::removal::GroupRemoval;
+use crate::group::stored_v7::DefineGroup;
 use crate::log::command::{CloseProof, ClusterCommand, Decision, RolloutOperation, RolloutVerdict};
 use crate::log::event::CommandRejection;
 use crate::log::signed_command::{CommandAuthor, SignedCommand};
@@ -17,7 +17,8 @@ use crate::tests::{TestCluster, key, new_token, node, test_signer};
 use baton_base::codec;
 use baton_base::id::{GroupName, Incarnation, RevisionId};
 use baton_base::secret::Secret;
-use baton_document::definition::{GroupDefinition, ServiceLayout};
+use baton_document::stored_v7::GroupDefinition;
+use baton_document::stored_v7::ServiceLayout;
 use baton_mesh::trust::certificate::ServerRights;
 use baton_mesh::trust::credential::{Rights, Scope, Signer};
 use baton_mesh::trust::key::SecretKey;
@@ -34,7 +35,7 @@ fn definition(group: &GroupName, servers: &[u8], port: u16) -> ClusterCommand {
         servers: servers.iter().map(|it| node(*it)).collect(),
         ..GroupDefinition::default()
     };
-    ClusterCommand::Settings(SettingsCommand::Define(DefineGroup {
+    ClusterCommand::Settings(SettingsCommand::DefineV7(DefineGroup {
         group: group.clone(),
         added,
         person: String::new(),

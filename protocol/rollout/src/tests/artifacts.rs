@@ -15,7 +15,7 @@ use baton_base::id::{GroupName, Incarnation, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
 use baton_document::activation::Activation;
-use baton_document::definition::GroupDefinition;
+use baton_document::stored_v7::GroupDefinition;
 use baton_problem::fix::{Fix, explain};
 use baton_release::header::{Header, SourceKind};
 use baton_traffic::balancer::ports::Ports;
@@ -200,7 +200,7 @@ fn group_keeps_two_plain_releases_or_as_many_as_its_policy_says() {
         mesh.assume_completed(release);
     }
     for (keep_releases, earlier_count) in [(None, 1), (Some(1), 0), (Some(10), 9)] {
-        mesh.cluster.group_mut(&models()).unwrap().policy.keep_releases = keep_releases;
+        mesh.cluster.group_mut(&models()).unwrap().document.policy.keep_releases = keep_releases;
         let history = mesh.cluster.release_history(&models()).unwrap();
         assert_eq!(history.rollback_targets.len(), earlier_count);
     }

@@ -30,7 +30,7 @@ impl TestCluster {
         &self,
         document: &GroupDocument,
     ) -> Result<ReplaceDocument, CommandRejection> {
-        self.cluster.build_replacement(
+        self.cluster.replace_command(
             (document, self.cluster.document_generation(&document.name)),
             |_| Err("unknown".to_owned()),
             "ann".to_owned(),

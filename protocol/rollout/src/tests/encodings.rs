@@ -13,7 +13,7 @@ use baton_base::codec;
 use baton_base::id::{Incarnation, KeyId, LogIndex, MeshId, Nonce};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::trust;
 use baton_mesh::trust::certificate::ServerRights;
 use baton_mesh::trust::credential::SignedCredential;
@@ -296,7 +296,14 @@ fn job_and_removal_encodings() -> Vec<(&'static str, Vec<u8>)> {
     let change = PolicyChange { jobs, service, ..PolicyChange::default() };
     let order = GroupRemoval::Order { group: group.clone(), person: person.clone() };
     for (name, command) in [
-        ("SetGroup, level 4", ClusterCommand::SetGroup { group: group.clone(), change, person }),
+        (
+            "SetGroup, level 4",
+            ClusterCommand::SetGroupV7(crate::group::stored_v7::SetGroup {
+                group: group.clone(),
+                change,
+                person,
+            }),
+        ),
         ("RemoveGroup Order", ClusterCommand::RemoveGroup(order)),
         ("RemoveGroup Cleared", ClusterCommand::RemoveGroup(GroupRemoval::Cleared(group))),
     ] {

@@ -8,7 +8,7 @@ use crate::log::ownership::KeyRejection;
 use crate::log::signed_command::{CommandAuthor, SignedCommand};
 use crate::rollout::state::{Rollout, RolloutDirection};
 use baton_base::id::RolloutId;
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::trust::credential::Permission::{Promote, Rollback};
 use baton_mesh::trust::credential::{Permission, Rights, Scope, SignedCredential, Signer};
 
@@ -55,10 +55,7 @@ impl TestCluster {
     }
 
     fn set_policy(&mut self, change: PolicyChange) {
-        self.submit_ok(
-            1,
-            ClusterCommand::SetGroup { group: self.group.clone(), change, person: String::new() },
-        );
+        self.submit_ok(1, self.policy_command(&self.group, change));
     }
 }
 

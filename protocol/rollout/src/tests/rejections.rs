@@ -12,7 +12,7 @@ use crate::permit::state::{PermitKind, PermitPhase};
 use crate::rollout::state::{RolloutDirection, RolloutPhase};
 use baton_base::codec;
 use baton_base::id::{Incarnation, Nonce, ReleaseId, RolloutId};
-use baton_document::policy::PolicyChange;
+use baton_document::stored_v7::PolicyChange;
 use baton_mesh::trust::credential::SignedCredential;
 use baton_traffic::balancer::ports::Ports;
 
@@ -461,7 +461,7 @@ fn lowering_the_cap_keeps_open_permits_and_blocks_new_ones() {
     let max_unavailable = Some("1".parse().unwrap());
     let change = PolicyChange { max_unavailable, ..PolicyChange::default() };
     let group = mesh.group.clone();
-    mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person: String::new() });
+    mesh.submit_ok(1, mesh.policy_command(&group, change));
     assert_eq!(mesh.cluster.permits().len(), 2);
     mesh.begin(1).unwrap();
     mesh.close(
@@ -483,8 +483,8 @@ fn zero_min_healthy_requires_allow_unproven() {
     let mut set = |min_healthy, allow_unproven| {
         let min_healthy = Some(Duration::from_secs(min_healthy));
         let change = PolicyChange { min_healthy, allow_unproven, ..PolicyChange::default() };
-        let (group, person) = (mesh.group.clone(), String::new());
-        mesh.submit(1, ClusterCommand::SetGroup { group, change, person }).outcome
+        let group = mesh.group.clone();
+        mesh.submit(1, mesh.policy_command(&group, change)).outcome
     };
     let refused = set(0, None).unwrap_err().to_string();
     insta::assert_snapshot!(refused, @"min_healthy 0 takes a service's first good answer for a proof, and the next one is stopped on it: use some seconds, or say --allow-unproven");
@@ -613,7 +613,7 @@ fn late_action_affects_no_other_rollout_or_stage() {
     let stages = Some(vec![25, 50, 100]);
     let change = PolicyChange { stages, ..PolicyChange::default() };
     let group = mesh.group.clone();
-    mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person: String::new() });
+    mesh.submit_ok(1, mesh.policy_command(&group, change));
     let advance = Decision { verdict: Some(RolloutVerdict::Advance), ..mesh.decision() };
     mesh.submit_ok(1, ClusterCommand::Decide(advance));
     mesh.steer(RolloutOperation::Promote).unwrap();
@@ -626,8 +626,9 @@ fn late_action_affects_no_other_rollout_or_stage() {
 fn overlong_text_is_rejected() {
     let mut mesh = TestCluster::new(4, "1");
     let (group, person) = (mesh.group.clone(), "x".repeat(100_000));
-    let change = PolicyChange::default();
-    let said = mesh.submit(1, ClusterCommand::SetGroup { group, change, person });
+    let document = (&mesh.cluster.document(&group), mesh.cluster.document_generation(&group));
+    let command = mesh.cluster.replace_command(document, |_| unreachable!(), person).unwrap();
+    let said = mesh.submit(1, command.into());
     assert!(matches!(said.outcome, Err(CommandRejection::Limit(_))), "{said:?}");
 }
 

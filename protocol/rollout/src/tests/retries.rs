@@ -1,7 +1,7 @@
 //! Tests of the level 6 rules: repeated commands, retries, and consent to downtime.
 
 use super::{TestCluster, key, node, test_signer};
-use crate::group::definition::DefineGroup;
+use crate::group::stored_v7::DefineGroup;
 use crate::log::command::{
     CloseProof, ClusterCommand, Decision, NewRollout, RolloutOperation, RolloutVerdict,
 };
@@ -11,8 +11,8 @@ use crate::settings::command::SettingsCommand;
 use crate::task::state::TaskOutcome;
 use baton_base::codec;
 use baton_base::level::Level;
-use baton_document::definition::GroupDefinition;
 use baton_document::policy::cap::CapError;
+use baton_document::stored_v7::GroupDefinition;
 use baton_guard::record::{ErrorRecord, GuardResult};
 use baton_guard::routes::counts::{RequestOutcome, RouteCount};
 use baton_mesh::trust::credential::{Permission, Rights, Scope, Signer};
@@ -142,11 +142,11 @@ fn level_6_encodings_match_golden_file() {
         ..mesh.same_deployment()
     });
     let added = GroupDefinition {
-        disposable_paths: Some(["/app/cache.db".to_owned()].into()),
+        disposable: Some(["/app/cache.db".to_owned()].into()),
         ..GroupDefinition::default()
     };
     let order = DefineGroup { group: "new".parse().unwrap(), added, person: String::new() };
-    let define = ClusterCommand::Settings(SettingsCommand::Define(order));
+    let define = ClusterCommand::Settings(SettingsCommand::DefineV7(order));
     let mut values =
         vec![("CreateRollout", codec::encode(&consent)), ("Define", codec::encode(&define))];
     mesh.submit_ok(1, consent);

@@ -11,7 +11,6 @@ use crate::node::{Node, NodeConfig, SignedBatch};
 use crate::wire::Message;
 use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, MeshId, NodeId, RequestId};
-use baton_document::policy::PolicyChange;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::ConnectionEvent;
 use baton_mesh::trust::certificate::MemberRole;
@@ -125,14 +124,16 @@ fn any_server_that_is_left_takes_over_and_the_others_follow_it() {
         // The mesh works as before: it accepts commands, and survives a restart.
         mesh.restart(next);
         mesh.advance(20);
-        let change =
-            PolicyChange { max_unavailable: Some("1".parse().unwrap()), ..PolicyChange::default() };
-        let (group, person) = ("web".parse().unwrap(), "ann".to_owned());
-        mesh.submit(next, Operation::SetGroup { group, change, person });
+        let cluster = mesh.host(next).peer.cluster();
+        let mut document = cluster.document(&"web".parse().unwrap());
+        document.policy.max_unavailable = "1".parse().ok();
+        let document = (&document, document.generation.unwrap());
+        let command = cluster.replace_command(document, |_| unreachable!(), "ann".to_owned());
+        mesh.submit(next, Operation::EditGroup(Box::new(command.unwrap().into())));
         mesh.advance(5);
         assert_eq!(mesh.host(next).responses, [Ok(OperationResponse::Done)]);
         let groups = mesh.host(other).peer.cluster().groups();
-        assert_eq!(groups[&"web".parse().unwrap()].policy.max_unavailable.to_string(), "1");
+        assert_eq!(groups[&"web".parse().unwrap()].document.policy.cap().to_string(), "1");
     }
 }
 

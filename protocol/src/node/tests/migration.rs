@@ -31,7 +31,18 @@ fn history() -> (Mesh, [ClusterState; 3]) {
     let states = ["a", "b", "c"].map(|group| {
         let state = mesh.host(FOUNDER).peer.cluster().clone();
         let (group, person) = (group.parse().unwrap(), String::new());
-        mesh.submit(FOUNDER, Operation::SetGroup { group, change: Default::default(), person });
+        mesh.submit(
+            FOUNDER,
+            Operation::EditGroup(Box::new(
+                baton_rollout::log::command::ClusterCommand::SetGroupV7(
+                    baton_rollout::group::stored_v7::SetGroup {
+                        group,
+                        change: Default::default(),
+                        person,
+                    },
+                ),
+            )),
+        );
         mesh.advance(2);
         assert_eq!(mesh.host(FOUNDER).peer.cluster().groups().len(), state.groups().len() + 1);
         state

@@ -62,7 +62,7 @@ impl ExternalBalancer {
 
     /// Returns the networks as the value of `--behind`.
     pub fn to_flag_value(&self) -> String {
-        Vec::from_iter(self.networks.iter().map(IpNetwork::to_string)).join(",")
+        IpNetwork::join(&self.networks)
     }
 }
 
@@ -101,6 +101,11 @@ impl FromStr for IpNetwork {
 }
 
 impl IpNetwork {
+    /// Returns the networks as the value of an option.
+    pub fn join(networks: &BTreeSet<Self>) -> String {
+        Vec::from_iter(networks.iter().map(Self::to_string)).join(",")
+    }
+
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address)
     }

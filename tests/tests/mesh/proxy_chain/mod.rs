@@ -7,7 +7,7 @@ mod nginx;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_document::definition::GroupKind;
+use baton_document::kind::GroupKind;
 use baton_tests::binaries::run;
 use baton_tests::skip::skip;
 

@@ -58,16 +58,13 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
     for (name, group) in cluster.groups() {
         let printed = GroupDocument::from_toml(&cluster.document(name).to_toml()).unwrap();
         let replacement = cluster
-            .build_replacement(
+            .replace_command(
                 (&printed, cluster.document_generation(name)),
                 |_| Err(String::new()),
                 String::new(),
             )
             .unwrap();
-        assert_eq!(
-            (replacement.definition, &replacement.policy),
-            (group.settings.definition.clone().unwrap_or_default(), &group.policy)
-        );
+        assert_eq!(replacement.document, group.document);
     }
     let shown = |command: &str, field: &str| -> Vec<String> {
         let all = frozen.command_output(command);
@@ -104,11 +101,8 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
     assert_eq!(cluster.permits().len(), 1);
 
     let web = &cluster.groups()[&"web".parse().unwrap()];
-    let policy = &web.policy;
-    assert_eq!(
-        (policy.max_unavailable.count, policy.stages.as_slice()),
-        (Some(1), [50, 100].as_slice())
-    );
+    let policy = &web.document.policy;
+    assert_eq!((policy.cap().count, policy.stages.as_slice()), (Some(1), [50, 100].as_slice()));
     assert_eq!([policy.min_healthy, policy.soak].map(|it| it.as_secs()), [2, 1]);
     assert!(matches!(web.active_rollout().unwrap().phase, RolloutPhase::Paused { .. }));
     let kept: Vec<_> = web.retained_releases().map(|it| cluster.version_of(it)).collect();
@@ -151,9 +145,9 @@ fn format_4_group_keeps_its_definition_secrets_and_job() {
         assert!(
             revision.variables["GREETING"].for_builds && !revision.variables["TOKEN"].for_builds
         );
-        let definition = settings.definition.as_ref().unwrap();
+        let definition = &api.document;
         assert_eq!(
-            (definition.layout.port, definition.servers.len(), definition.balancers.len()),
+            (definition.port, definition.servers.len(), definition.balancers.len()),
             (Some(8100), 2, 1)
         );
         assert!(!api.job_schedule.jobs[&"report".parse().unwrap()].past_runs.is_empty());
@@ -165,7 +159,7 @@ fn format_5_groups_keep_their_kind_domain_runtime_and_key() {
     let frozen = ReleasedData::unpack(FORMAT_5_COMMIT);
     let cluster = stored_cluster_state(&frozen.data_dir("web2"));
     let [wiki, chat] = ["wiki", "chat"].map(|name| &cluster.groups()[&name.parse().unwrap()]);
-    assert_eq!(wiki.settings.definition.as_ref().unwrap().layout.kind.unwrap().name(), "static");
+    assert_eq!(wiki.document.kind.unwrap().name(), "static");
     assert_eq!(wiki.domains()[0].as_str(), "wiki.example");
     let [of_wiki, of_chat] = [wiki, chat].map(|group| &cluster.releases()[&group.stable.unwrap()]);
     assert_eq!(of_chat.header.build.as_ref().unwrap().runtimes["node"], "22.0.0");

@@ -185,7 +185,7 @@ impl<'a> PlannedChange<'a> {
     /// Names a gate that no server can measure. The rollout would wait for it.
     fn unmeasurable_gate(self) -> Option<Problem> {
         let (cluster, reports) = (self.node.cluster(), self.node.coordinator()?.reports());
-        let mut gates = self.group.policy.gates.iter().filter(|gate| !gate.is_approval());
+        let mut gates = self.group.document.policy.gates.iter().filter(|gate| !gate.is_approval());
         let reason = gates
             .find_map(|gate| reports.unmeasurable_reason(self.now, cluster, self.name, gate))?;
         Some(ProblemKind::Gate.blocker(with_current_names(reason)))

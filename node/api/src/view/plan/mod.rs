@@ -256,10 +256,9 @@ pub fn plan(
     let has_run_before = release.is_some_and(|release| group.completed.contains(&release));
     let has_stages = (group.stable.is_some() || group.has_activation())
         && !has_run_before
-        && group.policy.stages.len() > 1;
+        && group.document.policy.stages.len() > 1;
     let is_blue_green =
         release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
-    let domains = group.settings.definition.iter().filter_map(|it| it.domains.as_ref());
     let mut plan = RolloutPlan {
         group: group_name.to_string(),
         version: release.map(|release| cluster.version_of(release)),
@@ -274,24 +273,24 @@ pub fn plan(
         architecture: None,
         only_switches: group.can_switch_files && group.limit() == Err(CapError::SingleServer),
         side_by_side: Vec::new(),
-        keep_seconds: is_blue_green.then_some(group.policy.keep_blue.as_secs()),
+        keep_seconds: is_blue_green.then_some(group.document.policy.keep.as_secs()),
         current: Vec::new(),
         tasks: planned_tasks(cluster, group, planned, release),
         stages: if has_stages { planned_stages(group) } else { Vec::new() },
-        soak_seconds: group.policy.soak.as_secs(),
+        soak_seconds: group.document.policy.soak.as_secs(),
         gates: if has_stages || (is_blue_green && !has_run_before) {
-            group.policy.gates.clone()
+            group.document.policy.gates.clone()
         } else {
             Vec::new()
         },
-        max_unavailable: group.policy.max_unavailable.to_string(),
+        max_unavailable: group.document.policy.cap().to_string(),
         limit: group.planned_limit().ok(),
         took_seconds: past_durations(group),
         unavailable: None,
         starting: Vec::new(),
         is_provisional: false,
-        domains: domains.flat_map(|domains| &domains.names).map(ToString::to_string).collect(),
-        intended: group.intended().clone(),
+        domains: group.domains().iter().map(ToString::to_string).collect(),
+        intended: group.document.intended.clone(),
         problems: Vec::new(),
     };
     // Deploying the current release again restarts its servers if settings are pending.
@@ -354,7 +353,7 @@ pub fn plan(
 /// longer count for the cap.
 fn with_downtime_allowed(local_node: &Node, now: Instant, group: &Group) -> Group {
     let mut group = group.clone();
-    group.policy.max_unavailable.allow_downtime = true;
+    group.document.policy.allow_downtime = true;
     for node in Vec::from_iter(
         group.counted_members().filter(|node| is_unreachable(local_node, now, *node)),
     ) {
@@ -364,8 +363,10 @@ fn with_downtime_allowed(local_node: &Node, now: Instant, group: &Group) -> Grou
             member.state = MemberState::Absent;
         }
     }
-    if group.policy.strategy == RolloutStrategy::Canary && group.counted_members().count() == 1 {
-        group.policy.stages = vec![100];
+    if group.document.policy.strategy == RolloutStrategy::Canary
+        && group.counted_members().count() == 1
+    {
+        group.document.policy.stages = vec![100];
     }
     group
 }

@@ -42,8 +42,7 @@ impl<'a> GroupStatus<'a> {
     pub fn balancer_entries(self, watcher: NodeId) -> impl Iterator<Item = BalancerEntry<'a>> {
         let traffic = self.traffic();
         let members = self.group.members.iter();
-        let members =
-            members.filter(move |it| traffic.external_balancer.is_none() || *it.0 == watcher);
+        let members = members.filter(move |it| traffic.behind.is_empty() || *it.0 == watcher);
         members.flat_map(move |(&node, member)| {
             member.ports.balanced_slots().filter_map(move |slot| {
                 let (server, service) = (traffic.entry(watcher, node, slot)?, self.service(node));

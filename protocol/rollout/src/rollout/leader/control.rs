@@ -38,7 +38,7 @@ impl<'a> RolloutEvaluation<'a> {
             .tasks
             .iter()
             .any(|task| task.summary.when == TaskTime::After && task.permit.is_some());
-        self.group.policy.on_failure == OnFailure::Rollback
+        self.group.document.policy.on_failure == OnFailure::Rollback
             && self.has_no_old_server()
             && !has_started_final_task
             && !mutant::active(Mutant::NoServerReturns)

@@ -282,7 +282,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// takes.
     fn silent_new_members(self) -> BTreeSet<NodeId> {
         let may_leave_out = self.cluster.level() >= Level::EIGHTH
-            && self.group.policy.absent_after.duration().is_some();
+            && self.group.document.policy.absent_after.duration().is_some();
         let outages = self.reports.unreachable_members(self.now, self.cluster).into_iter();
         outages
             .filter(|outage| may_leave_out && outage.duration >= LEAVE_BEHIND_TIMEOUT)

@@ -53,9 +53,10 @@ impl RolloutEvaluation<'_> {
         }
         // The users of a broken previous release should not wait. But a gate needs the soak.
         let is_urgent =
-            progress.judge.baseline.is_no_way_back() && self.group.policy.gates.is_empty();
+            progress.judge.baseline.is_no_way_back() && self.group.document.policy.gates.is_empty();
         let is_over =
-            progress.has_soaked(self.now, self.rollout.stage, self.group.policy.soak) || is_urgent;
+            progress.has_soaked(self.now, self.rollout.stage, self.group.document.policy.soak)
+                || is_urgent;
         let verdict = if is_over { self.judge_gates(progress, next_verdict) } else { None };
         verdict.map(|verdict| self.decision_with(verdict))
     }
@@ -98,17 +99,17 @@ impl RolloutEvaluation<'_> {
     /// Returns the remaining soak time; `None` if the rollout is not soaking.
     pub fn soak_left(self, progress: &RolloutProgress) -> Option<Duration> {
         let since = progress.soaks_since(self.rollout.stage)?;
-        let remaining = self.group.policy.soak.checked_sub(self.now.since(since));
+        let remaining = self.group.document.policy.soak.checked_sub(self.now.since(since));
         remaining.filter(|_| self.rollout.phase == RolloutPhase::Forward)
     }
 
     /// Returns how much longer a rollout stays open after all its servers are updated.
     pub fn watch_left(self, progress: &RolloutProgress) -> Option<Duration> {
         let all_updated_at = progress.all_updated_at.filter(|_| !self.rollout.promoted)?;
-        let policy = &self.group.policy;
+        let policy = &self.group.document.policy;
         let is_watched =
             self.cluster.is_in_watch_period(self.group) && !mutant::active(Mutant::WatchSkipped);
-        let watch_ends_at = is_watched.then(|| all_updated_at.after(policy.watch_period));
+        let watch_ends_at = is_watched.then(|| all_updated_at.after(policy.watch));
         // An instance that was proven beside the old one has had no traffic during that time.
         let expects_users = progress.judge.expects_requests()
             && self.group.members.values().any(|it| it.ports.side_by_side.is_some());

@@ -19,7 +19,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns what the guard compares with; `None` if the guard is off for this
     /// rollout.
     pub fn baseline(self) -> Option<Deployment> {
-        let is_on = !self.group.policy.error_guard_off && !self.rollout.skips_error_guard;
+        let is_on = self.group.document.policy.error_guard && !self.rollout.skips_error_guard;
         self.status()
             .baseline(self.rollout)
             .filter(|_| is_on && !self.cluster.is_trusted_rollback(self.group))
@@ -74,7 +74,7 @@ impl<'a> RolloutEvaluation<'a> {
                 || self.watch_left(progress).is_some(),
             is_rollback_free: is_sole_server_with_slots
                 || rollout.has_switched()
-                || !group.policy.watch_period.is_zero(),
+                || !group.document.policy.watch.is_zero(),
             may_roll_back_unproven: self.may_roll_back_unproven(),
             can_have_control: self.can_have_control(),
         }

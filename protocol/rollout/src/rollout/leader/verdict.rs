@@ -87,8 +87,8 @@ impl RolloutEvaluation<'_> {
 
     /// Returns the verdict for a failed release, according to the group's `on_failure` policy.
     pub(super) fn roll_back_or_pause(self, reason: String) -> RolloutVerdict {
-        let rolls_back =
-            self.group.policy.on_failure == OnFailure::Rollback && self.rollout.previous.is_some();
+        let rolls_back = self.group.document.policy.on_failure == OnFailure::Rollback
+            && self.rollout.previous.is_some();
         if rolls_back {
             return RolloutVerdict::Rollback { reason };
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::{definition, only};
-use crate::group::definition::DefineGroup;
+use crate::group::stored_v7::DefineGroup;
 use crate::health::report::{HealthReport, ServiceCondition, ServiceReport};
 use crate::job::state::{JobCommand, RunId, RunReport};
 use crate::log::command::{ClusterCommand, LevelRaise};
@@ -20,7 +20,8 @@ use baton_base::id::{ChunkHash, GroupName, NodeId, Nonce};
 use baton_base::level::Level;
 use baton_base::secret::Secret;
 use baton_base::time::UnixTime;
-use baton_document::definition::{BuildLocation, GroupDefinition};
+use baton_document::stored_v7::BuildLocation;
+use baton_document::stored_v7::GroupDefinition;
 use baton_guard::request_counts::Details;
 use baton_mesh::trust::credential::Rights;
 use baton_mesh::trust::key::SecretKey;
@@ -173,7 +174,7 @@ fn build_only_variable_reaches_no_service_and_restarts_none() {
 fn builds_on(group: &GroupName, builder: BuildLocation<NodeId>) -> ClusterCommand {
     let added = GroupDefinition { builder: Some(builder), ..GroupDefinition::default() };
     let order = DefineGroup { group: group.clone(), added, person: String::new() };
-    ClusterCommand::Settings(SettingsCommand::Define(order))
+    ClusterCommand::Settings(SettingsCommand::DefineV7(order))
 }
 
 #[test]

@@ -11,7 +11,7 @@ mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::external::ExternalBalancer;
+use super::external::IpNetwork;
 use super::ports::Ports;
 use super::reading::{
     BackendServer, BalancerReading, BalancerStatus, InstanceTraffic, ServerCounters, TrafficUpdate,
@@ -48,7 +48,7 @@ pub struct GroupTraffic<'a, N> {
     pub name: &'a GroupName,
     pub nodes: N,
     pub watchers: &'a BTreeSet<NodeId>,
-    pub external_balancer: Option<&'a ExternalBalancer>,
+    pub behind: &'a BTreeSet<IpNetwork>,
     /// Ports that the slots have given up.
     pub former_ports: &'a BTreeSet<u16>,
     /// Whether the daemons beside the balancers add the second port by themselves.
@@ -103,7 +103,7 @@ impl<'a, N: GroupNodes<'a>> GroupTraffic<'a, N> {
     /// server counts as down with it.
     pub fn is_cut_off(self, node: NodeId) -> bool {
         self.to(node).is_some_and(TrafficUpdate::is_cut_off)
-            || self.external_balancer.is_some() && self.nodes.is_unreachable(node)
+            || !self.behind.is_empty() && self.nodes.is_unreachable(node)
     }
 
     /// Whether an admin has set `node` to maintenance in a balancer. No release changes that.

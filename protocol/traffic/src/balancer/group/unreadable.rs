@@ -3,6 +3,7 @@
 //! An unreadable balancer may still send traffic, so a forward rollout waits for it. A rollback
 //! ignores it after a timeout, because users may be getting errors in the meantime.
 
+use crate::balancer::external::IpNetwork;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -46,14 +47,15 @@ impl<'a, N: GroupNodes<'a>> GroupTraffic<'a, N> {
     /// Describes why the local nginx of a reachable server cannot be read. That makes this server
     /// unavailable, but blocks no other server.
     pub(super) fn local_nginx_problem(self, node: NodeId) -> Option<Explanation> {
-        let behind = self
-            .external_balancer
-            .filter(|_| self.backend(node).is_none() && !self.nodes.is_unreachable(node))?;
+        if self.behind.is_empty() || self.backend(node).is_some() || self.nodes.is_unreachable(node)
+        {
+            return None;
+        }
         if self.watchers.contains(&node) {
             return Some(self.describe_unreadable(node));
         }
         let problem = format!("{} has no nginx for {} yet", self.nodes.node_name(node), self.name);
-        let fix = Fix::create_group(self.name).option("--behind", behind.to_flag_value());
+        let fix = Fix::create_group(self.name).option("--behind", IpNetwork::join(self.behind));
         Some(explain(problem).suggest(". To set it up: ", fix))
     }
 
