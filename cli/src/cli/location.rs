@@ -1,9 +1,9 @@
-//! Decides where each command runs: on this machine, on a server, or partly on both.
+//! Decides where each command runs: on this machine, or on a server.
 
 use baton_api::exit::CommandError;
 
 use super::Command;
-use crate::commands::{config, env, group, key, level, release, rollout, server};
+use crate::commands::{config, key, level, release, rollout, server};
 use crate::laptop::relay::RelayInput;
 use crate::options::global::GlobalOptions;
 
@@ -11,36 +11,35 @@ use crate::options::global::GlobalOptions;
 /// there.
 #[derive(Debug)]
 pub enum CommandLocation {
-    /// On this machine, even if it has saved servers.
-    Local(LocalRequirement),
-    /// On this machine, as a client of the first server that responds.
-    Client,
-    /// The command works on both machines, or chooses its server itself.
-    Split(LocalRequirement),
-    /// On the first server that responds.
-    AnyServer(RelayInput),
-    /// On the server that `--ssh` names, because the command affects the machine on which it runs.
-    NamedServer(RelayInput),
+    Here(Access),
+    /// On the server that `--ssh` names, because the command acts on the machine on which it runs.
+    /// For `recover`, any server will do.
+    OnServer(RelayInput),
 }
 
-/// What a command requires when it is not relayed to a server.
-#[derive(Debug)]
-pub enum LocalRequirement {
-    /// A node on this machine. `--remote` cannot replace it.
-    Node,
+/// What a command on this machine works with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// No mesh, even if this directory has saved servers.
     Nothing,
-}
-
-impl CommandLocation {
-    pub fn needs_node(&self) -> bool {
-        !matches!(
-            self,
-            Self::Local(LocalRequirement::Nothing) | Self::Split(LocalRequirement::Nothing)
-        )
-    }
+    /// The node on this machine, even if this directory has saved servers.
+    LocalNode,
+    /// The API of the first server that responds.
+    Api,
+    /// The servers that the command chooses. It outlasts the loss of one.
+    Logins,
 }
 
 impl Command {
+    /// Returns whether the command needs a daemon on this machine, if it has no other way to a mesh.
+    pub(super) fn needs_node(&self) -> bool {
+        match self {
+            Self::Logs(arguments) => !arguments.has_server_option(),
+            Self::Run(arguments) => !arguments.names_server(),
+            _ => !matches!(self.location(), CommandLocation::Here(Access::Nothing)),
+        }
+    }
+
     /// Returns whether the command authenticates with `BATON_KEY` at a server of `--remote`. If a
     /// laptop has ssh logins as well, only `deploy` and `plan` prefer the key, because the logins
     /// can do more.
@@ -66,12 +65,8 @@ impl Command {
         let advice = match (self, self.location()) {
             (Self::Init(_), _) => return Ok(()),
             (Self::Install(_) | Self::Demo(_) | Self::DemoService(_) | Self::DemoReaper(_), _)
-            | (_, CommandLocation::Local(LocalRequirement::Node)) => "Run it there",
-            (_, location)
-                if has_no_server
-                    && (location.needs_node()
-                        || matches!(self, Self::Deploy(_) | Self::Plan(_))) =>
-            {
+            | (_, CommandLocation::Here(Access::LocalNode)) => "Run it there",
+            _ if has_no_server && self.needs_node() => {
                 "To name the servers for this directory: baton connect USER@SERVER. To set up new ones: baton init NAME --with USER@SERVER,…"
             }
             _ => return Ok(()),
@@ -82,12 +77,8 @@ impl Command {
     /// Returns where the command runs. A relayed command gets the laptop's standard input only if
     /// it reads a secret or runs a user's command. Otherwise it could consume a script that the
     /// shell is reading from standard input.
-    #[deny(clippy::wildcard_enum_match_arm)] // a new command must not run as root on some server by default
     pub(super) fn location(&self) -> CommandLocation {
-        use CommandLocation::{AnyServer, Client, Local, NamedServer, Split};
-        let node_unless = |names_server: bool| {
-            if names_server { LocalRequirement::Nothing } else { LocalRequirement::Node }
-        };
+        use CommandLocation::{Here, OnServer};
         match self {
             Self::New(_)
             | Self::Install(_)
@@ -99,55 +90,32 @@ impl Command {
             | Self::Completions { .. }
             | Self::Man { .. }
             | Self::Config(config::ConfigSubcommand::Example { .. })
-            | Self::Release(release::ReleaseSubcommand::Sign(_)) => {
-                Local(LocalRequirement::Nothing)
-            }
+            | Self::Release(release::ReleaseSubcommand::Sign(_)) => Here(Access::Nothing),
 
             Self::Daemon(_)
             | Self::Init(_)
-            | Self::Receive
             | Self::ApiStdio
             | Self::PlanProvisioning
             | Self::BuildJob { .. }
             | Self::Level(level::Arguments { command: Some(level::LevelSubcommand::Highest) }) => {
-                Local(LocalRequirement::Node)
+                Here(Access::LocalNode)
             }
 
-            Self::Group(group::GroupSubcommand::Set(arguments))
-                if arguments.needs_server_access() =>
-            {
-                Client
-            }
-            Self::Server(server::Arguments {
-                command: Some(server::ServerSubcommand::Replace(arguments)),
-            }) if arguments.names_machine() => Client,
-            Self::Server(server::Arguments { command: Some(server::ServerSubcommand::Add(_)) })
-            | Self::Group(
-                group::GroupSubcommand::Create(_)
-                | group::GroupSubcommand::Apply(_)
-                | group::GroupSubcommand::Convert(_)
-                | group::GroupSubcommand::Remove(_),
-            ) => Client,
-            Self::Deploy(_) | Self::Plan(_) => Split(LocalRequirement::Nothing),
-            Self::Rollback(_) => Split(LocalRequirement::Node),
-            Self::Logs(arguments) => Split(node_unless(arguments.has_server_option())),
-            Self::Run(arguments) => Split(node_unless(arguments.names_server())),
-            Self::Release(
-                release::ReleaseSubcommand::Seed(_) | release::ReleaseSubcommand::Get(_),
-            )
-            | Self::Export(_)
+            Self::Deploy(_)
+            | Self::Plan(_)
+            | Self::Release(release::ReleaseSubcommand::Seed(_))
+            | Self::Logs(_)
+            | Self::Run(_)
             | Self::Import(_)
-            | Self::Env(env::EnvSubcommand::Import { .. })
             | Self::Adopt(_)
-            | Self::Upgrade(_)
-            | Self::Doctor
-            | Self::Web(_) => Split(LocalRequirement::Node),
+            | Self::Upgrade(_) => Here(Access::Logins),
+            Self::Guard(arguments) if arguments.all => Here(Access::Logins),
 
-            Self::Guard(arguments) if arguments.all => Split(LocalRequirement::Node),
-            Self::Guard(_) => NamedServer(RelayInput::Inherit),
+            Self::Guard(_) => OnServer(RelayInput::Inherit),
             Self::Join(_)
             | Self::Config(config::ConfigSubcommand::Set { value: None, .. })
-            | Self::Key(key::KeySubcommand::Use) => NamedServer(RelayInput::Secret),
+            | Self::Recover(_)
+            | Self::Key(key::KeySubcommand::Use) => OnServer(RelayInput::Secret),
             Self::Leave(_)
             | Self::Server(server::Arguments {
                 command: Some(server::ServerSubcommand::Prepare(_)),
@@ -160,63 +128,9 @@ impl Command {
                 | config::ConfigSubcommand::Set { .. }
                 | config::ConfigSubcommand::Unset { .. },
             )
-            | Self::Follow(_) => NamedServer(RelayInput::Empty),
+            | Self::Follow(_) => OnServer(RelayInput::Empty),
 
-            Self::Env(env::EnvSubcommand::Set { .. }) | Self::Recover(_) => {
-                AnyServer(RelayInput::Secret)
-            }
-            Self::Env(
-                env::EnvSubcommand::Unset { .. }
-                | env::EnvSubcommand::Undo { .. }
-                | env::EnvSubcommand::List { .. },
-            )
-            | Self::Key(
-                key::KeySubcommand::New { .. }
-                | key::KeySubcommand::List
-                | key::KeySubcommand::Remove { .. },
-            )
-            | Self::Level(level::Arguments {
-                command: None | Some(level::LevelSubcommand::Show | level::LevelSubcommand::Raise),
-            })
-            | Self::Server(server::Arguments {
-                command:
-                    None
-                    | Some(
-                        server::ServerSubcommand::List
-                        | server::ServerSubcommand::Show { .. }
-                        | server::ServerSubcommand::Remove { .. }
-                        | server::ServerSubcommand::Replace(_)
-                        | server::ServerSubcommand::Off { .. }
-                        | server::ServerSubcommand::Allow { .. }
-                        | server::ServerSubcommand::Quarantine { .. },
-                    ),
-            })
-            | Self::Release(
-                release::ReleaseSubcommand::List
-                | release::ReleaseSubcommand::Remove(_)
-                | release::ReleaseSubcommand::Scrub(_),
-            )
-            | Self::Status { .. }
-            | Self::Restart(_)
-            | Self::Drain(_)
-            | Self::Return(_)
-            | Self::Top(_)
-            | Self::Rollout(_)
-            | Self::Group(
-                group::GroupSubcommand::Set(_)
-                | group::GroupSubcommand::List
-                | group::GroupSubcommand::Maintenance(_)
-                | group::GroupSubcommand::Freeze(_)
-                | group::GroupSubcommand::Show { .. },
-            )
-            | Self::Token(_)
-            | Self::Task(_)
-            | Self::Job(_)
-            | Self::Gate(_)
-            | Self::Permit(_)
-            | Self::Events(_)
-            | Self::Notify(_)
-            | Self::Audit => AnyServer(RelayInput::Empty),
+            _ => Here(Access::Api),
         }
     }
 }
@@ -261,7 +175,8 @@ mod tests {
             for program in ["baton", "baton --mesh staging --ssh web1"] {
                 let cli = Cli::try_parse_from(format!("{program} {line}").split(' '))
                     .unwrap_or_else(|error| panic!("{line}: {error}"));
-                let needs_ssh = matches!(cli.command.location(), CommandLocation::NamedServer(_));
+                let needs_ssh = matches!(cli.command.location(), CommandLocation::OnServer(_))
+                    && !matches!(cli.command, crate::cli::Command::Recover(_));
                 assert_eq!(is_per_server(&line), needs_ssh, "{line}");
             }
         }

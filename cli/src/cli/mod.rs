@@ -11,18 +11,20 @@ use baton_api::exit::{CommandError, Exit, shell_exit_code};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    adopt, audit, config, connect, daemon, deploy, doctor, drain, env, events, export, follow,
-    gate, group, guard, import, init, install, job, join, key, lb, leave, level, logs, migrate,
-    new, notify, permit, recover, relayed, release, restart, rollout, run, server, status, task,
+    adopt, api_stdio, audit, config, connect, daemon, deploy, doctor, drain, env, events, export,
+    follow, gate, group, guard, import, init, install, job, join, key, lb, leave, level, logs,
+    migrate, new, notify, permit, recover, release, restart, rollout, run, server, status, task,
     token, top, upgrade, web,
 };
 use crate::demo;
-use crate::laptop::relay::{self, RelayedCommand};
+use crate::laptop::Laptop;
+use crate::laptop::relay::{self, RelayInput, RelayedCommand};
 use crate::options::global::GlobalOptions;
+use crate::options::root_calls::RootCalls;
 use crate::ssh::log_out;
 use crate::terminal::output::eprint_line;
 use crate::terminal::signals::before_interruption;
-use location::CommandLocation;
+use location::{Access, CommandLocation};
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.
 ///
@@ -144,8 +146,6 @@ enum Command {
     },
 
     #[command(hide = true)]
-    Receive,
-    #[command(hide = true)]
     ApiStdio,
     #[command(hide = true)]
     PlanProvisioning,
@@ -162,10 +162,25 @@ enum Command {
     DemoReaper(demo::reaper::Arguments),
 }
 
+const ROOT_CALLS: &[RootCalls] = &[
+    crate::provision::root::ROOT_CALLS,
+    deploy::ROOT_CALLS,
+    doctor::ROOT_CALLS,
+    env::ROOT_CALLS,
+    group::show::ROOT_CALLS,
+    key::ROOT_CALLS,
+    logs::ROOT_CALLS,
+    release::seed::ROOT_CALLS,
+    status::ROOT_CALLS,
+];
+
 /// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
     if let Some(help_result) = help::show_all(Cli::command) {
         return help_result.map_or_else(report_failure, Into::into);
+    }
+    if let Err(failed) = relay::reject_outdated_laptop() {
+        return report_failure(failed);
     }
     let matches = help::with_short_help(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -197,13 +212,15 @@ fn report_failure(failed: CommandError) -> ExitCode {
 
 /// Runs the command on this machine, or relays it to a server.
 async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError> {
-    tokio::spawn(relay::exit_on_disconnect());
+    // The gateway notices a lost connection itself, and finishes its calls.
+    if !matches!(command, Command::ApiStdio | Command::BuildJob { .. }) {
+        tokio::spawn(relay::exit_on_disconnect());
+    }
     if let Command::Env(command) = &command {
         command.check_arguments()?;
     }
     let location = command.location();
-    let needs_node = location.needs_node();
-    if !matches!(location, CommandLocation::Local(_)) {
+    if !matches!(location, CommandLocation::Here(Access::Nothing | Access::LocalNode)) {
         shared.laptop = shared.find_laptop()?;
     }
     if command.uses_key(&shared) {
@@ -215,45 +232,25 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
     }
     if let Some(laptop) = &shared.laptop {
         baton_api::shell::set_context(laptop.shell_context(shared.mesh.as_ref()));
-    }
-    if matches!(location, CommandLocation::Client) && shared.laptop.is_some() {
-        before_interruption(log_out)?;
-        shared = shared.connect()?;
-    }
-    let relay_target = match (&shared.laptop, location) {
-        (Some(laptop), CommandLocation::AnyServer(stdin)) => {
-            Some((RelayedCommand::from_command_line()?.with_input(stdin), laptop.connect()?))
-        }
-        (Some(laptop), CommandLocation::NamedServer(stdin)) => {
-            let relay = RelayedCommand::from_command_line()?.with_input(stdin);
-            Some((relay, laptop.connect_explicit()?))
-        }
-        _ => None,
-    };
-    if let Some((relay, server)) = relay_target {
-        let status = relay.status(&server).await?;
-        if let Some(laptop) = shared.laptop.as_ref().filter(|_| status.success()) {
-            match &command {
-                Command::Leave(_) => {
-                    laptop.update_project(|project| project.forget(&server.host))?
+        match location {
+            CommandLocation::OnServer(stdin) => {
+                return run_on_server(laptop, &command, stdin).await;
+            }
+            // These must stop at a defined point, and handle the signals themselves.
+            _ if matches!(command, Command::Guard(_) | Command::Upgrade(_)) => {}
+            CommandLocation::Here(access) => {
+                before_interruption(log_out)?;
+                if access == Access::Api {
+                    shared = shared.connect()?;
                 }
-                Command::Server(server::Arguments {
-                    command: Some(server::ServerSubcommand::Remove { node, .. }),
-                }) => laptop.update_project(|project| project.forget(node.as_str()))?,
-                // After a recovery, only this server can admit new members, so commands must try it
-                // first.
-                Command::Recover(_) => laptop
-                    .update_project(|project| project.insert_entry(0, server.login.clone()))?,
-                _ => {}
             }
         }
-        return Ok(shell_exit_code(status));
     }
     // Reject `--remote` for a command that needs a daemon, and can use neither ssh nor the key.
     if !shared.remote.is_empty()
         && shared.laptop.is_none()
         && shared.remote_client.is_none()
-        && needs_node
+        && command.needs_node()
     {
         return Err(CommandError::refused(
             "from outside the mesh, a key can only deploy, and finish that work: --remote and BATON_REMOTE are for deploy, plan, rollback, logs, \
@@ -261,13 +258,30 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
              Run this command on a server, or over ssh: baton connect USER@SERVER",
         ));
     }
-    let Some(server) = &shared.server else { return run_here(&shared, command).await };
-    // A command that polls takes a failed call for a daemon that restarts, and would go on waiting.
-    tokio::select! {
-        biased;
-        result = run_here(&shared, command) => result,
-        lost = server.loss() => Err(lost),
+    shared.until_lost(run_here(&shared, command)).await
+}
+
+async fn run_on_server(
+    laptop: &Laptop,
+    command: &Command,
+    stdin: RelayInput,
+) -> Result<ExitCode, CommandError> {
+    let relay = RelayedCommand::from_command_line()?.with_input(stdin);
+    let server = match command {
+        Command::Recover(_) => laptop.connect()?,
+        _ => laptop.connect_explicit()?,
+    };
+    let status = relay.status(&server).await?;
+    match command {
+        _ if !status.success() => {}
+        Command::Leave(_) => laptop.update_project(|project| project.forget(&server.host))?,
+        // Only this server can admit new members now, so commands must try it first.
+        Command::Recover(_) => {
+            laptop.update_project(|project| project.insert_entry(0, server.login.clone()))?
+        }
+        _ => {}
     }
+    Ok(shell_exit_code(status))
 }
 
 async fn run_here(globals: &GlobalOptions, command: Command) -> Result<ExitCode, CommandError> {
@@ -317,9 +331,8 @@ async fn run_here(globals: &GlobalOptions, command: Command) -> Result<ExitCode,
         Command::Install(_) => install::run(globals, Cli::command()).await,
         Command::Package(arguments) => install::package(&arguments, &Cli::command()),
         Command::Connect(arguments) => connect::run(globals, arguments),
-        Command::Receive => relayed::receive(globals),
-        Command::ApiStdio => relayed::api_stdio(globals).await,
-        Command::PlanProvisioning => relayed::plan_provisioning(),
+        Command::ApiStdio => api_stdio::run(globals, ROOT_CALLS).await,
+        Command::PlanProvisioning => api_stdio::plan_provisioning(),
         Command::BuildJob { id } => {
             baton_deploy::job::work(globals.client_context(), id).await.map(|()| Exit::Done)
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::scrub;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::problem::{self, Problem, ProblemKind};
-use baton_base::id::{GroupName, ServiceName, Version};
+use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_deploy::{DeployOptions, going_back, job, plan};
 use baton_rollout::rollout::state::RolloutDirection;
@@ -17,17 +17,22 @@ use baton_source::download::FileUrl;
 use baton_source::git::Repository;
 use baton_source::image::ImageOptions;
 
-use crate::laptop::relay;
+use crate::laptop::project_service;
+use crate::laptop::site_check;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
+use crate::options::root_calls::root_calls;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::{parse_canary, parse_duration};
 use crate::provision::settings::fetch_group;
-use crate::terminal::output::show;
-use crate::terminal::signals::before_hangup;
-use crate::transfer::deployment::{self, RelayedDeployment};
+use crate::terminal::output::{eprint_line, show};
+use crate::terminal::signals::{Signals, before_hangup};
+use crate::transfer::deployment::{Destination, ServerInput};
 use crate::views::rollout::follow;
 use crate::views::{commits, lost_commit, phases};
+use baton_api::request::Accepted;
+use baton_api::view::{MeshStatus, RolloutPlan};
+use rustix::process::Signal;
 
 /// Roll out a project, a directory, a file, an image or a seeded version, and wait for the end.
 ///
@@ -111,19 +116,12 @@ impl Arguments {
     }
 
     fn input(&self) -> Result<Input, CommandError> {
-        // The laptop has already inspected its files, so a relayed command gets an upload, a URL or
-        // the name of a release.
-        if relay::is_relayed() && FileUrl::parse(self.source()).is_none() {
-            return Ok(relay::upload_id()
-                .map_or_else(|| Input::Release(self.source().to_owned()), Input::Upload));
-        }
         let (asset, image): (AssetOptions, ImageOptions) =
             (self.asset.clone().into(), self.image.clone().into());
         let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
         let needs_build =
             (is_project && current_project_has_build()?) || self.build || self.clean_build;
-        let mut input =
-            Input::parse(&relay::whole_source(self.source())?, asset, image, needs_build)?;
+        let mut input = Input::parse(self.source(), asset, image, needs_build)?;
         if let Input::Files(files) = &mut input {
             files.is_named = !is_project;
         }
@@ -135,37 +133,31 @@ impl Arguments {
     fn service_for(&self, input: &Input) -> Option<ServiceName> {
         self.service.clone().or_else(|| match input {
             Input::Files(_) => service_of(input.directory()?),
-            Input::Release(_) | Input::Upload(_) => relay::project_service(),
+            Input::Release(_) | Input::Upload(_) => project_service(),
         })
     }
 
-    fn relayed_deployment<'a>(&'a self, input: &'a Input, is_real: bool) -> RelayedDeployment<'a> {
-        RelayedDeployment {
-            input,
-            group: self.group.clone(),
-            service: self.service_for(input),
-            version: self.version.as_ref(),
-            is_deployment: is_real,
-        }
-    }
-
+    /// `status` spares a laptop the call for the groups.
     async fn request(
         &self,
         globals: &GlobalOptions,
         input: &Input,
+        status: Option<&MeshStatus>,
     ) -> Result<DeployOptions, CommandError> {
         let Self { ignore_freeze, allow_downtime, no_error_guard, .. } = *self;
         globals.reject_with_remote(&[
             ("--ignore-freeze", ignore_freeze),
             ("--allow-downtime", allow_downtime),
         ])?;
-        let context = globals.client_context();
-        baton_deploy::await_group(&context, self.group.group.as_ref()).await;
-        let group = self
-            .group
-            .clone()
-            .resolve_for(&context.client, self.service_for(input).as_ref())
-            .await?;
+        let (context, group, service) =
+            (globals.client_context(), self.group.clone(), self.service_for(input));
+        let group = match status {
+            Some(status) => group.select_for(&status.groups, service.as_ref())?,
+            None => {
+                baton_deploy::await_group(&context, group.group.as_ref()).await;
+                group.resolve_for(&context.client, service.as_ref()).await?
+            }
+        };
         Ok(DeployOptions {
             input_name: match FileUrl::parse(self.source()) {
                 Some(url) => url?.to_string(),
@@ -189,34 +181,146 @@ impl Arguments {
     }
 }
 
-pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let input = arguments.input()?;
-    if let Some(laptop) = &globals.laptop {
-        return deployment::run(globals, laptop, arguments.relayed_deployment(&input, true)).await;
+/// A deployment that is ready to be planned or started.
+struct Deployment {
+    globals: GlobalOptions,
+    input: Input,
+    request: DeployOptions,
+    /// Only a laptop has fetched this.
+    status: Option<MeshStatus>,
+}
+
+impl Deployment {
+    async fn new(globals: &GlobalOptions, arguments: &Arguments) -> Result<Self, CommandError> {
+        let (input, globals) = (arguments.input()?, globals.connect()?);
+        let status = match &globals.server {
+            Some(server) => Some(server.client().status().await?),
+            None => None,
+        };
+        let request = arguments.request(&globals, &input, status.as_ref()).await?;
+        Ok(Self { globals, input, request, status })
     }
-    before_hangup(job::detach)?;
-    phases::start(relay::upload_time());
-    let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
-    let (group, Arguments { no_wait, timeout, .. }) = (&request.group, arguments);
-    if let Input::Release(version) = &input
-        && let Some(rollout) = going_back::rollout_back_to(&context, group, version).await?
-    {
+
+    /// On a laptop, brings the input to a server, on which the deployment then goes on.
+    async fn send(&mut self, builds: bool) -> Result<Option<ServerInput>, CommandError> {
+        let Some((laptop, status)) = self.globals.laptop.as_ref().zip(self.status.as_ref()) else {
+            return Ok(None);
+        };
+        let (group, version) = (Ok(self.request.group.clone()), self.request.version.as_ref());
+        let destination = Destination { status, group, version, builds };
+        let (globals, input) = laptop.send(&self.globals, &self.input, destination).await?;
+        self.globals = globals;
+        Ok(Some(input))
+    }
+
+    /// Makes the release, and starts its rollout.
+    async fn start(&mut self) -> Result<Accepted, CommandError> {
+        let Some(input) = self.send(true).await? else {
+            before_hangup(job::detach)?;
+            return baton_deploy::deploy(
+                &self.globals.client_context(),
+                &self.input,
+                &self.request,
+            )
+            .await;
+        };
+        let upload = if let ServerInput::Upload(upload) = input { Some(upload) } else { None };
+        let mut signals = Signals::catch()?;
+        let signal = tokio::select! {
+            biased;
+            signal = signals.next() => signal,
+            accepted = start_deployment(&self.globals, input, self.request.clone()) => return accepted,
+        };
+        // The server cannot tell Ctrl-C from a lost connection, after which a build goes on.
+        if let Some(upload) = upload.filter(|_| signal != Signal::HUP) {
+            let cancel = |globals| async move { cancel_build(&globals, upload).await };
+            if let Err(failed) = self.globals.after_interruption(cancel).await {
+                eprint_line(&format!("warning: the deployment may go on: {}", failed.message));
+            }
+        }
+        Err(job::canceled_error())
+    }
+}
+
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    phases::start();
+    let mut deployment = Deployment::new(globals, &arguments).await?;
+    let Deployment { globals, input, request, .. } = &deployment;
+    let (group, Arguments { no_wait, timeout, .. }) = (&request.group.clone(), arguments);
+    let follow = async |globals: &GlobalOptions, rollout| {
+        let context = globals.client_context();
+        globals.until_lost(follow(&context, globals.output, group, rollout, no_wait, timeout)).await
+    };
+    let rollout_back = async {
+        let Input::Release(version) = input else { return Ok(None) };
+        going_back::rollout_back_to(&globals.client_context(), group, version).await
+    };
+    let (rollout_back, lost_work, earlier_version) = tokio::join!(
+        rollout_back,
+        compare_checkout(globals, input, group),
+        plain_version(globals, group)
+    );
+    if let Some(rollout) = rollout_back? {
         // Here a rollback is the requested result, not a failure.
-        let exit = follow(&context, globals.output, group, rollout, no_wait, timeout).await?;
+        let exit = follow(globals, rollout).await?;
         return Ok(if exit == Exit::RolledBack { Exit::Done } else { exit });
     }
-    problem::stop(&compare_checkout(globals, &input, group).await)?;
-    let earlier_version = plain_version(globals, group).await?;
-    let started_rollout = baton_deploy::deploy(&context, &input, &request).await?;
-    let exit = follow(&context, globals.output, group, started_rollout, no_wait, timeout).await?;
-    // A rollout of the release in service touches no server, whatever has become of its files.
-    if (exit, no_wait) == (Exit::Done, false)
-        && earlier_version.is_some()
-        && plain_version(globals, group).await? == earlier_version
-    {
-        scrub::restore_edited_files(globals, group, timeout).await?;
+    problem::stop(&lost_work)?;
+    let (earlier_version, rollout) = (earlier_version?, deployment.start().await?);
+    let globals = &deployment.globals;
+    let exit = follow(globals, rollout).await?;
+    if exit != Exit::Done {
+        return Ok(exit);
     }
-    Ok(exit)
+    // A rollout of the release in service touches no server, whatever has become of its files.
+    let repair = async {
+        let may_be_same = !no_wait && earlier_version.is_some();
+        if may_be_same && plain_version(globals, group).await? == earlier_version {
+            scrub::restore_edited_files(globals, group, timeout).await?;
+        }
+        Ok(exit)
+    };
+    let check_site = async {
+        if globals.laptop.is_some() {
+            site_check::warn_if_unreachable(&globals.client_context(), group).await;
+        }
+    };
+    tokio::join!(repair, check_site).0
+}
+
+root_calls! {
+    /// Makes a release with the server's key, and starts its rollout.
+    fn start_deployment(globals, input: ServerInput, request: DeployOptions) -> Accepted {
+        deploy_until_disconnected(globals, input.try_into()?, request).await
+    }
+
+    fn plan_deployment(globals, input: ServerInput, request: DeployOptions) -> (RolloutPlan, Vec<String>) {
+        plan_here(globals, &input.try_into()?, &request).await
+    }
+
+    fn cancel_build(globals, upload: ChunkHash) -> () {
+        job::cancel(upload).await
+    }
+}
+
+/// If the laptop disconnects, only a build goes on.
+async fn deploy_until_disconnected(
+    globals: &GlobalOptions,
+    input: Input,
+    request: DeployOptions,
+) -> Result<Accepted, CommandError> {
+    let context = globals.client_context();
+    // The job must be detached before this is dropped.
+    let mut deployment = std::pin::pin!(baton_deploy::deploy(&context, &input, &request));
+    let Some(caller) = &globals.caller else { return deployment.await };
+    tokio::select! {
+        biased;
+        () = caller.gone() => {
+            job::detach();
+            Err(job::canceled_error())
+        }
+        accepted = &mut deployment => accepted,
+    }
 }
 
 /// Returns the version of the group's plain release. A key for CI may not scrub, and gets `None`.
@@ -248,17 +352,28 @@ async fn compare_checkout(
     lost_commit::unless_intended(problem, &fetch_group(globals, group).await.ok()?)
 }
 
+/// Returns the plan, and warnings about changes on this server that a deployment would hide.
+async fn plan_here(
+    globals: &GlobalOptions,
+    input: &Input,
+    request: &DeployOptions,
+) -> Result<(RolloutPlan, Vec<String>), CommandError> {
+    let plan = plan::preview(&globals.client_context(), input, request).await?;
+    Ok((plan, changes::hidden_change_warnings(&globals.data_dir, Some(&request.group))))
+}
+
 pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let input = arguments.input()?;
-    if let Some(laptop) = &globals.laptop {
-        return deployment::run(globals, laptop, arguments.relayed_deployment(&input, false)).await;
-    }
-    let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
-    let mut plan = plan::preview(&context, &input, &request).await?;
+    let mut deployment = Deployment::new(globals, &arguments).await?;
+    let sent_input = deployment.send(false).await?;
+    let Deployment { globals, input, request, .. } = &deployment;
+    let (mut plan, warnings) = match sent_input {
+        Some(input) => plan_deployment(globals, input, request.clone()).await?,
+        None => plan_here(globals, input, request).await?,
+    };
     plan.problems.retain(|problem| problem.kind != ProblemKind::Freeze || !arguments.ignore_freeze);
-    plan.problems.extend(compare_checkout(globals, &input, &request.group).await);
+    plan.problems.extend(compare_checkout(globals, input, &request.group).await);
     show(globals.output, &plan, plan::describe);
-    for warning in changes::hidden_change_warnings(&context.data_dir, Some(&request.group)) {
+    for warning in warnings {
         globals.print_progress(|| warning);
     }
     let blockers = plan.problems.iter().filter(|problem| problem.blocks);

@@ -1,37 +1,35 @@
 //! `baton doctor`: finds common mistakes, and prints the command that fixes each.
 
-use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::exit::CommandError;
+use baton_api::exit::{CommandResult, Exit};
 use baton_api::problems::ProblemKind;
 use baton_api::view::SiteView;
-use baton_node::monitor::rules::{self, DoctorReport, RenderedProblem};
+use baton_node::monitor::rules::{DoctorReport, RenderedProblem};
 
-use crate::laptop::relay::RelayedCommand;
-use crate::laptop::{Laptop, site_check};
+use crate::laptop::site_check;
 use crate::options::global::GlobalOptions;
-use crate::ssh::Input;
+use crate::options::root_calls::root_calls;
 use crate::terminal::output::show;
 use baton_api::shell;
 
+root_calls! {
+    fn diagnose(globals) -> DoctorReport {
+        baton_node::monitor::rules::diagnose(&globals.client_context(), shell::context()).await
+    }
+}
+
 /// Checks this server, and with the help of the others the whole mesh.
 pub async fn run(globals: &GlobalOptions) -> CommandResult {
-    let report = match &globals.laptop {
-        Some(laptop) => examine_from_laptop(laptop).await?,
-        None => rules::diagnose(&globals.client_context(), shell::context()).await?,
-    };
+    let mut report = diagnose(globals).await?;
+    if globals.laptop.is_some() {
+        check_sites(&mut report).await;
+    }
     show(globals.output, &report, format_report);
     Ok(if report.is_healthy { Exit::Done } else { Exit::Paused })
 }
 
-/// Runs `baton doctor` on a server, and then requests each site from the laptop, to see it as a
-/// visitor does.
-async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandError> {
-    let server = laptop.connect()?;
-    let output = server.run(
-        &format!("exec {}", RelayedCommand::new(["doctor", "--output=json"]).shell_command()),
-        Input::Empty,
-    )?;
-    let mut report: DoctorReport = serde_json::from_slice(output.stdout.as_bytes())
-        .map_err(|_| output.to_error(&server.host))?;
+/// Requests each site from the laptop, to see it as a visitor does.
+async fn check_sites(report: &mut DoctorReport) {
     let site_urls = Vec::from_iter(
         report
             .sites
@@ -56,7 +54,6 @@ async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandErr
             site_check::SiteCheckResult::Unknown(warning) => report.advice.push(warning),
         }
     }
-    Ok(report)
 }
 
 fn format_report(report: &DoctorReport) -> String {

@@ -100,13 +100,13 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
             Err(CommandError { message, exit: Exit::TimedOut })
         }
         WaitOutcome::Interrupted(_, blocker) => {
-            report(
-                &globals.client(),
-                Some(node.clone()),
-                Some(maintenance_id),
-                WorkState::Returned,
-            )
-            .await?;
+            let withdraw = |globals: GlobalOptions| {
+                let node = Some(node.clone());
+                async move {
+                    report(&globals.client(), node, Some(maintenance_id), WorkState::Returned).await
+                }
+            };
+            globals.after_interruption(withdraw).await?;
             let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{node} stays in service; the request is withdrawn{blocker}");
             Err(CommandError { message, exit: Exit::TimedOut })

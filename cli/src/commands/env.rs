@@ -1,7 +1,6 @@
 //! `baton env`: sets, imports and lists the environment variables and secrets of a group.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -24,16 +23,14 @@ use baton_service::env_files::dotenv::ParsedVariables;
 use baton_source::project::is_public_variable;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
-use crate::laptop::Laptop;
-use crate::laptop::relay::{self, RelayInput, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::node_config::load_config;
+use crate::options::root_calls::root_calls;
 use crate::options::value::read_stdin_line;
 use crate::provision::settings::{SettingsRolloutOptions, fetch_group};
 use crate::terminal::output::{eprint_line, show, table, yes_or_no};
 use crate::terminal::prompt::prompt_secret;
-use crate::transfer;
 
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -138,8 +135,7 @@ fn parse_scope(text: &str) -> Result<BuildAccess, String> {
 }
 
 impl EnvSubcommand {
-    /// Rejects arguments that may be a secret value. A laptop checks this before it relays the
-    /// command, because `sudo` on the server logs all arguments.
+    /// Rejects arguments that may be a secret value.
     pub fn check_arguments(&self) -> Result<(), CommandError> {
         match self {
             Self::Set { names, .. } if names.len() > 1 && !std::io::stdin().is_terminal() => {
@@ -268,28 +264,20 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
             activation.change(globals, &group.resolve_strict(&client).await?, request).await
         }
         EnvSubcommand::Import { file, env_file, archive, options } => {
-            if let Some(laptop) = &globals.laptop {
-                return import_from_laptop(
-                    globals,
-                    laptop,
-                    file.as_deref(),
-                    archive.as_deref(),
-                    env_file,
-                )
-                .await;
-            }
+            // The file is that of one server.
+            globals
+                .laptop
+                .iter()
+                .filter(|_| env_file)
+                .try_for_each(|it| it.connect_explicit().map(drop))?;
             let group = options.group.clone().resolve_strict(&client).await?;
             if let Some(archive) = archive {
-                let values_by_scope = read_archive(
-                    globals,
-                    transfer::uploaded_source(globals)?.as_ref().map_or(&archive, |it| &it.path),
-                    &group,
-                    &client.variables(&group).await?,
-                )?;
+                let values_by_scope =
+                    read_archive(&archive, &group, &client.variables(&group).await?)?;
                 return options.restore(globals, &group, values_by_scope).await;
             }
             let ParsedVariables { values, warnings } = if env_file {
-                read_env_file(globals, &group)?
+                env_file_variables(globals, group.clone()).await?
             } else {
                 read_dotenv(file.as_deref())?
             };
@@ -314,10 +302,10 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
         }
         EnvSubcommand::List { group } => {
             let group = group.resolve(&client).await?;
-            show(globals.output, &client.variables(&group).await?, |variables| {
-                variables_table(&group, variables)
-            });
-            let overriding_names = client.effects(&group).await.unwrap_or_default().overriding;
+            let (variables, effects) =
+                tokio::join!(client.variables(&group), client.effects(&group));
+            show(globals.output, &variables?, |variables| variables_table(&group, variables));
+            let overriding_names = effects.unwrap_or_default().overriding;
             if let Some(text) = baton_api::text::override_warning(group.as_str(), &overriding_names)
             {
                 eprint_line(&format!("warning: {text}"));
@@ -325,31 +313,6 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
             Ok(Exit::Done)
         }
     }
-}
-
-/// Relays the import to a server. A file with values is sent as standard input, so that it is never
-/// written to the server's disk.
-async fn import_from_laptop(
-    globals: &GlobalOptions,
-    laptop: &Laptop,
-    file: Option<&Path>,
-    archive: Option<&Path>,
-    env_file: bool,
-) -> CommandResult {
-    let input = match file.filter(|it| *it != Path::new("-")) {
-        Some(file) => RelayInput::File(File::open(file).map_err(|error| {
-            CommandError::refused(format!("{}: {error}. Nothing was changed", file.display()))
-        })?),
-        None => RelayInput::Secret,
-    };
-    let mut server = if env_file { laptop.connect_explicit()? } else { laptop.connect()? };
-    let relay = match archive {
-        Some(archive) => {
-            transfer::upload(globals, &mut server, [], transfer::file_source(archive)?)?
-        }
-        None => RelayedCommand::from_command_line()?,
-    };
-    relay.with_input(input).run(&server).await
 }
 
 fn check_names(names: &[String]) -> Result<(), CommandError> {
@@ -414,9 +377,6 @@ fn prompt_for_value(name: &str) -> Result<String, CommandError> {
 
 fn read_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
     let (name, text) = match file.filter(|it| *it != Path::new("-")) {
-        Some(file) if relay::is_relayed() => {
-            (file.display().to_string(), text_file::read_from(std::io::stdin(), FILE_BYTES_MAX))
-        }
         Some(file) => (file.display().to_string(), text_file::read(file, FILE_BYTES_MAX)),
         None if std::io::stdin().is_terminal() => {
             return Err(CommandError::refused("name a file, or give it on standard input"));
@@ -429,6 +389,13 @@ fn read_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
     parsed.map_err(|reason| CommandError::refused(format!("{name}: {reason}. Nothing was changed")))
 }
 
+root_calls! {
+    fn env_file_variables(globals, group: GroupName) -> ParsedVariables {
+        read_env_file(globals, &group)
+    }
+}
+
+/// Reads the `env_file` that this server's `node.toml` names for a group.
 fn read_env_file(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -454,13 +421,12 @@ fn read_env_file(
 /// Decrypts the variables of `group` in an archive, and groups them by scope. Includes the changes
 /// that were waiting for a deployment.
 fn read_archive(
-    globals: &GlobalOptions,
     file: &Path,
     group: &GroupName,
     current_variables: &[VariableView],
 ) -> Result<BTreeMap<VariableScope, BTreeMap<String, String>>, CommandError> {
     let scratch =
-        access::temporary_directory(&globals.data_dir, ".import-").map_err(CommandError::error)?;
+        access::temporary_directory("/var/tmp", "baton-import-").map_err(CommandError::error)?;
     let MeshArchive { cluster, mesh, .. } =
         MeshArchive::open(file, scratch.path()).map_err(CommandError::refused)?;
     let settings = cluster.groups().get(group).map(|archived| &archived.settings);

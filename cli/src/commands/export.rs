@@ -54,8 +54,8 @@ pub async fn run(globals: &GlobalOptions, Arguments { file }: Arguments) -> Comm
     };
     let destination = ArchiveDestination::open(&file).map_err(cannot_write)?;
     let handle = destination.open_temporary_file().map_err(cannot_write)?;
-    let summary = match &globals.laptop {
-        Some(laptop) => download(&laptop.connect()?, handle)?,
+    let summary = match &globals.server {
+        Some(server) => download(server, handle)?,
         None => write_archive(globals, handle, &file).await?,
     };
     let is_stdout = destination.is_stdout();

@@ -20,7 +20,7 @@ use baton_host::keys::MeshFile;
 use baton_host::store::Store;
 use baton_rollout::state::ClusterState;
 
-use crate::laptop::relay::RelayInput;
+use crate::laptop::relay::{RelayInput, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::provision::founding::FounderKeys;
 use crate::terminal::output::{confirm_explicitly, eprint_line, joined_or_dash, table};
@@ -42,18 +42,24 @@ pub struct Arguments {
     /// Releases to sign anew, as SERVICE@VERSION or by id, or `all` for those with a valid signature. Without this option, the command asks for each.
     #[arg(long, value_name = "RELEASE", value_delimiter = ',')]
     confirm: Vec<String>,
+    /// Upload that holds the archive, if a laptop has sent it.
+    #[arg(long, hide = true)]
+    upload: Option<baton_base::id::ChunkHash>,
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     if let Some(laptop) = &globals.laptop {
         let (file, mut server) =
             (transfer::file_source(&arguments.file)?, laptop.connect_explicit()?);
-        return transfer::upload(globals, &mut server, [], file)?
-            .with_input(RelayInput::Inherit)
-            .run(&server)
-            .await;
+        let upload = transfer::upload(globals, &mut server, [], file).await?;
+        let args =
+            ["import", globals.output.as_flag(), &format!("--upload={upload}")].map(String::from);
+        let confirmed = arguments.confirm.iter().map(|release| format!("--confirm={release}"));
+        let file = ["--".to_owned(), arguments.file.display().to_string()];
+        let import = RelayedCommand::new(args.into_iter().chain(confirmed).chain(file));
+        return import.with_input(RelayInput::Inherit).run(&server).await;
     }
-    let uploaded = transfer::uploaded_source(globals)?;
+    let uploaded = arguments.upload.map(|it| transfer::unpack(globals, it)).transpose()?;
     let dir = &globals.data_dir;
     FileAccess::Traversable
         .ensure_directory(dir)

@@ -20,6 +20,7 @@ use baton_provision::admission::{credential, token};
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;
+use crate::options::root_calls::root_calls;
 use crate::options::value::parse_duration;
 use crate::terminal::output::{
     eprint_line, print_done, scope_cell, short_id, show, table, yes_or_no,
@@ -136,7 +137,7 @@ pub async fn run(globals: &GlobalOptions, command: KeySubcommand) -> CommandResu
             create(globals, name, rights, ttl).await
         }
         KeySubcommand::List => list(globals).await,
-        KeySubcommand::Remove { key } => revoke(globals, &key).await,
+        KeySubcommand::Remove { key } => revoke(globals, key).await,
         KeySubcommand::Use => store(globals).await,
     }
 }
@@ -186,8 +187,7 @@ async fn create(
     ttl: Option<Duration>,
 ) -> CommandResult {
     let expires = ttl.map(|ttl| UnixTime(unix_time().saturating_add(ttl).as_secs()));
-    let text =
-        credential::issue(&globals.client_context(), name, rights, expires).await?.to_secret_text();
+    let text = crate::provision::root::issue_key(globals, name, rights, expires).await?;
     show(globals.output, &json!({ "key": text }), |_| text.clone());
     Ok(Exit::Done)
 }
@@ -227,7 +227,17 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
     Ok(Exit::Done)
 }
 
-async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
+root_calls! {
+    fn revoke_key(globals, name_or_id: String) -> CredentialView {
+        revoke_local(globals, &name_or_id).await
+    }
+}
+
+/// Revokes a key with this server's root key. Returns the key as it was.
+async fn revoke_local(
+    globals: &GlobalOptions,
+    name_or_id: &str,
+) -> Result<CredentialView, CommandError> {
     let root_key = token::mesh_key(&globals.client_context()).await?;
     let credentials = globals.client().credentials().await?;
     // A prefix of the id must have at least four digits.
@@ -267,6 +277,11 @@ async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
         SignedCredential::issue(&root_key, &credential.revocation()),
     )
     .await?;
+    Ok(view.clone())
+}
+
+async fn revoke(globals: &GlobalOptions, name_or_id: String) -> CommandResult {
+    let view = revoke_key(globals, name_or_id).await?;
     let message = format!(
         "the key {} is revoked. Its commands are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
          present release. To make a release valid again: {}",

@@ -5,6 +5,7 @@
 //! mesh), it is relayed to a server over ssh.
 
 pub mod adopt;
+pub mod api_stdio;
 pub mod audit;
 pub mod config;
 pub mod connect;
@@ -34,7 +35,6 @@ pub mod new;
 pub mod notify;
 pub mod permit;
 pub mod recover;
-pub mod relayed;
 pub mod release;
 pub mod restart;
 pub mod rollout;

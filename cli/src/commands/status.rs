@@ -21,6 +21,7 @@ use baton_host::config::Config;
 use baton_operations::monitor::problem_tracker::CONFIRM_DELAY_SECS;
 
 use crate::options::global::GlobalOptions;
+use crate::options::root_calls::root_calls;
 use crate::terminal::output::{OutputFormat, or_dash, print_line, show, single_line};
 use crate::views::groups::groups_table;
 use baton_api::shell;
@@ -29,34 +30,50 @@ use baton_api::shell;
 const LISTED_SERVERS_MAX: usize = 6;
 
 pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
-    let explain = |failed| with_config_error(globals, failed);
     if check {
         wait_out_transient_problems(globals).await;
     }
-    let add_hints = async |status: &mut MeshStatus| {
-        let (unshared_hints, deployer_hint) = tokio::join!(
-            unshared_files_hints(globals, &status.groups),
-            crate::provision::deployers::status_hint(globals)
-        );
-        status.notices.extend(unshared_hints.into_iter().chain(deployer_hint));
-    };
-    let status = match globals.output {
-        OutputFormat::Json => {
-            let mut status = globals.client().status().await.map_err(explain)?;
-            add_hints(&mut status).await;
-            status.render_problems(shell::context());
-            show(OutputFormat::Json, &status, |_| String::new());
-            status
-        }
-        OutputFormat::Text => {
-            let mut overview = globals.client().overview().await.map_err(explain)?;
-            add_hints(&mut overview.status).await;
-            print_line(&format_overview(&overview));
-            overview.status
+    let status = match show_status(globals).await {
+        Ok(status) => status,
+        Err(failed) => {
+            return Err(check_config(globals).await.err().unwrap_or(failed));
         }
     };
     let has_problem = status.messages_at(MessageLevel::Problem).next().is_some();
     Ok(if check && has_problem { Exit::Paused } else { Exit::Done })
+}
+
+async fn show_status(globals: &GlobalOptions) -> Result<MeshStatus, CommandError> {
+    let (client, hints) = (globals.client(), status_hints(globals));
+    match globals.output {
+        OutputFormat::Json => {
+            let (mut status, hints) = tokio::try_join!(client.status(), hints)?;
+            status.notices.extend(hints);
+            status.render_problems(shell::context());
+            show(OutputFormat::Json, &status, |_| String::new());
+            Ok(status)
+        }
+        OutputFormat::Text => {
+            let (mut overview, hints) = tokio::try_join!(client.overview(), hints)?;
+            overview.status.notices.extend(hints);
+            print_line(&format_overview(&overview));
+            Ok(overview.status)
+        }
+    }
+}
+
+root_calls! {
+    /// Returns the hints that a daemon finds only on request.
+    fn status_hints(globals) -> Vec<StatusMessage> {
+        let groups = globals.client().groups().await.unwrap_or_default();
+        let deployer_hint = crate::provision::deployers::status_hint(globals);
+        let (hints, deployer_hint) = tokio::join!(unshared_files_hints(globals, &groups), deployer_hint);
+        Ok(hints.into_iter().chain(deployer_hint).collect())
+    }
+
+    fn check_config(globals) -> () {
+        config_error(globals).map_or(Ok(()), Err)
+    }
 }
 
 /// Waits briefly while all problems are new. Daemons lose contact with each other while they
@@ -89,21 +106,21 @@ async fn unshared_files_hints(globals: &GlobalOptions, groups: &[GroupView]) -> 
     lines.map(|line| StatusMessage { level: MessageLevel::Advice, text: line.to_owned() }).collect()
 }
 
-/// If the daemon is down and this machine's `node.toml` is invalid, reports the error in the file
-/// instead of advising to start the daemon.
-fn with_config_error(globals: &GlobalOptions, failed: CommandError) -> CommandError {
+/// Returns the error in this machine's `node.toml`, if the daemon is down. Advice to start the
+/// daemon would not help then.
+fn config_error(globals: &GlobalOptions) -> Option<CommandError> {
     let (socket, file) = (globals.socket_path(), Path::new(DEFAULT_CONFIG));
     // A user who cannot read the file or use the socket needs other advice.
     let is_down =
         UnixStream::connect(&socket).is_err_and(|it| it.kind() != ErrorKind::PermissionDenied);
     if !is_down || socket.parent() != Some(Path::new(DATA_DIR)) || File::open(file).is_err() {
-        return failed;
+        return None;
     }
-    let Err(reason) = Config::load(Some(file), |_| None, |_| None) else { return failed };
+    let reason = Config::load(Some(file), |_| None, |_| None).err()?;
     let message = format!(
         "no baton daemon answers, and none can start with this configuration:\n{reason}\nCorrect the file, and run: systemctl restart baton"
     );
-    CommandError { message, ..failed }
+    Some(CommandError::error(message))
 }
 
 fn format_overview(overview: &Overview) -> String {

@@ -12,7 +12,7 @@ use baton_api::wall_clock::unix_time;
 use baton_base::id::GroupName;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::token::TOKEN_LIFETIME;
-use baton_provision::admission::token::{self, JoinTokenOptions};
+use baton_provision::admission::token::JoinTokenOptions;
 use serde::Serialize;
 use serde_json::json;
 
@@ -89,8 +89,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             let TokenOptions { uses, ttl, witness, groups, balancers, addresses } = options;
             let token_options =
                 JoinTokenOptions { uses, ttl, witness, groups, balancers, addresses };
-            let token = token::issue(&globals.client_context(), token_options).await?;
-            show(globals.output, &IssuedToken { token: token.to_string() }, |it| it.token.clone());
+            let token = crate::provision::root::issue_token(globals, token_options).await?;
+            show(globals.output, &IssuedToken { token }, |it| it.token.clone());
         }
         Command::List => {
             let tokens = globals.client().tokens().await?;

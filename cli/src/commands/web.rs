@@ -25,7 +25,6 @@ use crate::terminal::output::print_done;
 pub struct Arguments {}
 
 pub async fn run(globals: &GlobalOptions) -> CommandResult {
-    let globals = &globals.connect()?;
     let request = AdminRequest { person: user_name() };
     let SignInLink { address, code, seconds } = globals.client().make_link(&request).await?;
     // Avoid `localhost`: it also resolves to ::1, where another process could listen and steal the
@@ -46,11 +45,8 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
         message += &format!("\nThe tunnel to {} stays open until Ctrl-C.", server.host);
         let mut signals = Signals::catch()?;
         print_done(globals.output, json!({"link": link, "seconds": seconds}), &message);
-        return tokio::select! {
-            biased;
-            _ = signals.next() => Ok(Exit::Done),
-            lost = server.loss() => Err(lost),
-        };
+        signals.next().await;
+        return Ok(Exit::Done);
     }
     if address.ip().is_loopback() {
         let status = globals.client().status().await?;

@@ -1,5 +1,5 @@
 //! Runs commands from a laptop, which is any user's machine outside the mesh. A command logs in to
-//! a server once. It then calls that server's API, or is relayed and runs there.
+//! a server once. It then calls that server's API. Only a command that acts on one machine runs there.
 //!
 //! - [`projects`]: the servers saved for each project directory
 //! - [`relay`]: runs a command on a server
@@ -17,7 +17,8 @@ use baton_api::fix::Fix;
 use baton_api::fix::{ShellContext, SshRoute};
 use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::MeshName;
+use baton_base::id::{MeshName, ServiceName};
+use baton_source::definition::service_of;
 use projects::Project;
 
 use crate::ssh::login::Login;
@@ -186,7 +187,7 @@ impl Laptop {
                 mesh.clone()
             },
             user: Some(self.login_for("").destination),
-            service: relay::project_service(),
+            service: project_service(),
         }
     }
 
@@ -214,6 +215,14 @@ impl Laptop {
             )
         };
         self.project.known_login(server).unwrap_or_else(login_with_first_user)
+    }
+}
+
+/// Returns the service of the project in which this command was typed.
+pub fn project_service() -> Option<ServiceName> {
+    match relay::is_relayed() {
+        true => baton_api::shell::context().service.clone(),
+        false => std::env::current_dir().ok()?.ancestors().find_map(service_of),
     }
 }
 

@@ -1,46 +1,25 @@
-//! Relays a command from a laptop to a server: the server's `baton` runs over ssh with the same
-//! arguments. Environment variables tell it that the command is relayed. This module has the code
-//! for both sides.
+//! Runs a command that acts on one machine on that machine, over ssh. This module has the code for
+//! both sides.
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
-use baton_api::shell::{self, CONTEXT_VARIABLE};
-use baton_base::id::{ChunkHash, ServiceName};
-use baton_source::definition::service_of;
-use baton_source::download::FileUrl;
+use baton_api::shell::CONTEXT_VARIABLE;
 use baton_source::git::Repository;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-use crate::ssh::shell::{forward_output, quote_os_str};
-use crate::ssh::{Input, SshSession, shell_quote};
+use crate::ssh::shell::forward_output;
+use crate::ssh::{Input, SshSession};
 use crate::terminal::signals::{Signals, output_closed};
-
-/// Set for every relayed command. Its value is empty, or the id of the upload that holds the files
-/// that the command names.
-const RELAYED_VARIABLE: &str = "BATON_RELAYED";
-
-/// Holds the service of the laptop's project, by which the server finds the group.
-const SERVICE_VARIABLE: &str = "BATON_RELAYED_SERVICE";
-
-/// Holds the milliseconds that the laptop has spent on a deployment before it was relayed.
-const UPLOAD_TIME_VARIABLE: &str = "BATON_RELAYED_AFTER_MS";
-
-/// Linux allows no longer argument.
-const URL_BYTES_MAX: u64 = 128 * 1024;
 
 /// Command to run on a server.
 pub struct RelayedCommand {
     args: Vec<OsString>,
-    pub upload: Option<ChunkHash>,
-    pub upload_time: Option<Duration>,
-    pub service: Option<ServiceName>,
     input: RelayInput,
 }
 
@@ -54,25 +33,21 @@ pub enum RelayInput {
     /// The standard input of this process, for a secret. On a terminal, the user is prompted and
     /// the input is not echoed.
     Secret,
-    File(File),
-    Text(String),
 }
 
 impl RelayedCommand {
     pub fn new(args: impl IntoIterator<Item: Into<OsString>>) -> Self {
-        Self {
-            args: args.into_iter().map(Into::into).collect(),
-            upload: None,
-            upload_time: None,
-            service: project_service(),
-            input: RelayInput::Empty,
-        }
+        Self { args: args.into_iter().map(Into::into).collect(), input: RelayInput::Empty }
     }
 
     /// Returns the command that the user typed. Fails if it contains a repository URL with a
     /// password.
     pub fn from_command_line() -> Result<Self, CommandError> {
-        let args = command_line_args()?;
+        let args: Result<Vec<_>, _> =
+            std::env::args_os().skip(1).map(|it| it.into_string()).collect();
+        let args = args
+            .map(strip_laptop_options)
+            .map_err(|arg| CommandError::refused(format!("{arg:?} is not text in UTF-8")))?;
         // `sudo` would write the password to the server's log before the server's baton could
         // reject it.
         if let Some(repository) = args
@@ -89,39 +64,13 @@ impl RelayedCommand {
         Ok(Self::new(args))
     }
 
-    /// Returns the user's command for uploaded files. Repository credentials are removed: this
-    /// machine has fetched the files, so the server needs none.
-    pub fn for_upload(upload: ChunkHash) -> Result<Self, CommandError> {
-        let args = command_line_args()?.into_iter().map(|it| Repository::without_credentials(&it));
-        Ok(Self { upload: Some(upload), ..Self::new(args) })
-    }
-
-    /// Returns the user's command for a file that the server downloads. The whole URL travels as its input,
-    /// because `sudo` writes the arguments to the server's log.
-    pub fn for_download(url: &FileUrl) -> Result<Self, CommandError> {
-        let hide = |arg: String| match FileUrl::parse(&arg) {
-            Some(Ok(url)) => url.to_string(),
-            _ => arg,
-        };
-        let command = Self::new(command_line_args()?.into_iter().map(hide));
-        Ok(command.with_input(RelayInput::Text(url.expose().to_owned())))
-    }
-
     pub fn with_input(self, input: RelayInput) -> Self {
         Self { input, ..self }
     }
 
-    /// Returns the quoted command line for the server's shell, with its environment variables.
+    /// Returns the quoted command line for the server's shell, with the context of this machine's shell.
     pub fn shell_command(&self) -> String {
-        let args = String::from_iter(self.args.iter().map(|it| format!(" {}", quote_os_str(it))));
-        let time = self.upload_time.map(|it| format!("{UPLOAD_TIME_VARIABLE}={} ", it.as_millis()));
-        let time = time.unwrap_or_default();
-        format!(
-            "env {time}{CONTEXT_VARIABLE}={} {SERVICE_VARIABLE}={} {RELAYED_VARIABLE}={} baton{args}",
-            shell_quote(&serde_json::to_string(shell::context()).unwrap_or_default()),
-            shell_quote(self.service.as_ref().map_or("", ServiceName::as_str)),
-            self.upload.map(|it| it.to_string()).unwrap_or_default()
-        )
+        crate::ssh::shell::baton_command(&self.args)
     }
 
     /// Runs the command on `server`, forwards its output, and returns its exit status.
@@ -130,7 +79,6 @@ impl RelayedCommand {
             (format!("exec {}", self.shell_command()), io::stdin().is_terminal());
         let at_terminal =
             stdin_is_terminal && io::stdout().is_terminal() && io::stderr().is_terminal();
-        let text;
         // `None` runs the command on a remote terminal.
         let input = match self.input {
             RelayInput::Empty if at_terminal && !server.would_prompt_again() => None,
@@ -140,11 +88,6 @@ impl RelayedCommand {
                 io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?.into(),
             )),
             RelayInput::Empty => Some(Input::Empty),
-            RelayInput::File(file) => Some(Input::File(file)),
-            RelayInput::Text(content) => {
-                text = content;
-                Some(Input::Text(&text))
-            }
         };
         let child = match input {
             Some(input) => server.start(&script, input)?,
@@ -164,7 +107,7 @@ const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Forwards the output of a remote command, and waits for it to exit. A signal kills `ssh`, and the
 /// closed connection then stops the remote command.
-pub async fn wait(server: &SshSession, child: Child) -> Result<ExitStatus, CommandError> {
+async fn wait(server: &SshSession, child: Child) -> Result<ExitStatus, CommandError> {
     let (mut signals, ssh_pid) = (Signals::catch()?, Pid::from_child(&child));
     let status = tokio::select! {
         biased;
@@ -183,12 +126,6 @@ pub async fn wait(server: &SshSession, child: Child) -> Result<ExitStatus, Comma
     server.check_connection(status).map(|()| status)
 }
 
-fn command_line_args() -> Result<Vec<String>, CommandError> {
-    let args: Result<Vec<_>, _> = std::env::args_os().skip(1).map(|it| it.into_string()).collect();
-    args.map(strip_laptop_options)
-        .map_err(|arg| CommandError::refused(format!("{arg:?} is not text in UTF-8")))
-}
-
 /// Removes `--ssh` and `--mesh`.
 fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
     let (mut args, mut kept_args) = (args.into_iter(), Vec::new());
@@ -203,34 +140,20 @@ fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
     kept_args
 }
 
-/// Returns the id of the upload that holds this command's files, if a laptop has sent any.
-pub fn upload_id() -> Option<ChunkHash> {
-    std::env::var(RELAYED_VARIABLE).ok()?.parse().ok()
-}
-
-/// Returns how long the laptop has taken to send this command's files.
-pub fn upload_time() -> Option<Duration> {
-    std::env::var(UPLOAD_TIME_VARIABLE).ok()?.parse().ok().map(Duration::from_millis)
-}
-
-/// Returns the source that a command names, or the whole URL that [`RelayedCommand::for_download`] has sent.
-pub fn whole_source(argument: &str) -> Result<String, CommandError> {
-    match is_relayed() && FileUrl::parse(argument).is_some() {
-        true => io::read_to_string(io::stdin().take(URL_BYTES_MAX)).map_err(CommandError::error),
-        false => Ok(argument.to_owned()),
-    }
-}
-
-/// Returns whether a laptop has relayed this command.
+/// Returns whether another machine has started this command.
 pub fn is_relayed() -> bool {
-    std::env::var(RELAYED_VARIABLE).is_ok()
+    std::env::var_os(CONTEXT_VARIABLE).is_some()
 }
 
-/// Returns the service of the project in which this command was typed.
-pub fn project_service() -> Option<ServiceName> {
-    match is_relayed() {
-        true => std::env::var(SERVICE_VARIABLE).ok()?.parse().ok(),
-        false => std::env::current_dir().ok()?.ancestors().find_map(service_of),
+/// Refuses the command of a laptop with 0.7, whose arguments name that laptop's files.
+pub fn reject_outdated_laptop() -> Result<(), CommandError> {
+    match std::env::var_os("BATON_RELAYED") {
+        Some(_) => Err(CommandError::refused(format!(
+            "the servers have baton {}, and your machine has an older one. Install the new one \
+             there. Until then, type the command on a server",
+            env!("CARGO_PKG_VERSION")
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -4,6 +4,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::terminal::output::eprint_line;
+use baton_api::context::ClientContext;
 use baton_api::fix::Fix;
 use baton_api::http_client;
 use baton_api::problems::{Problem, ProblemKind};
@@ -56,7 +58,7 @@ pub fn public_url(views: &[SiteView]) -> Option<Url> {
 
 /// Returns a group's public URL. Right after the first release, baton's periodic test requests to
 /// the site have not reported an address yet, so the group's first domain is used.
-pub fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
+fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
     match status.sites.get(name.as_str()) {
         _ if status.group(name).is_some_and(|group| group.maintenance().is_some()) => None,
         Some(site) if site.is_off || !site.views.is_empty() => public_url(&site.views),
@@ -220,4 +222,19 @@ async fn request_unverified(page: &Url) -> Option<VisitResponse> {
         timeout: RESPONSE_TIMEOUT,
     };
     Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.response)
+}
+
+/// Warns if the group's site is not reachable from this machine.
+pub async fn warn_if_unreachable(context: &ClientContext, group: &GroupName) {
+    let Ok(status) = context.client.status().await else { return };
+    let Some(url) = group_public_url(&status, group) else { return };
+    let step = format!("checking {url} from outside");
+    match context.await_step(&step, check(group.as_str(), &url)).await {
+        SiteCheckResult::Reachable => {}
+        SiteCheckResult::Broken(problem) => eprint_line(&format!(
+            "warning: {}",
+            problem.lines(baton_api::shell::context()).join("\n")
+        )),
+        SiteCheckResult::Unknown(hint) => eprint_line(&hint),
+    }
 }

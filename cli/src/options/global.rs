@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use baton_api::client::ApiClient;
+use baton_api::client::caller::Caller;
 use baton_api::context::{ClientContext, set_login_name};
 use baton_api::exit::CommandError;
 use baton_files::paths::{DATA_DIR, SOCKET_NAME};
@@ -12,6 +13,7 @@ use clap::Args;
 use crate::laptop::{Laptop, ServerChoice, relay};
 use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::output::OutputFormat;
+use crate::terminal::signals::was_interrupted;
 use crate::views::console::TerminalConsole;
 
 /// Options of every command.
@@ -24,7 +26,7 @@ pub struct GlobalOptions {
     /// Socket of the daemon to talk to [default: DATA_DIR/baton.sock].
     #[arg(long, global = true, env = "BATON_SOCKET")]
     pub socket: Option<PathBuf>,
-    /// Run the command on this server, over ssh with your own keys and sudo. Of several, the first that answers is used [default: those
+    /// Work through this server, over ssh with your own keys and sudo. Of several, the first that answers is used [default: those
     /// that `baton init` or `baton connect` has remembered for the current directory].
     #[arg(long, global = true, env = "BATON_SSH", value_name = "[USER@]HOST", value_delimiter = ',', value_parser = destination_or_none)]
     ssh: Vec<String>,
@@ -44,6 +46,9 @@ pub struct GlobalOptions {
     /// Server that answers calls of the API and root calls, if not this machine.
     #[arg(skip)]
     pub server: Option<SshSession>,
+    /// Laptop for which this process runs a root call.
+    #[arg(skip)]
+    pub caller: Option<Caller>,
     /// Client for the server of `--remote`, if the command works through that.
     #[arg(skip)]
     pub remote_client: Option<ApiClient>,
@@ -90,6 +95,33 @@ impl GlobalOptions {
         Ok(self.on(&server))
     }
 
+    /// Runs `work`, unless the connection to the server is lost first. Work that polls would take
+    /// that for a daemon that restarts, and go on waiting.
+    pub async fn until_lost<T>(
+        &self,
+        work: impl Future<Output = Result<T, CommandError>>,
+    ) -> Result<T, CommandError> {
+        let Some(server) = &self.server else { return work.await };
+        let mut work = std::pin::pin!(work);
+        tokio::select! {
+            biased;
+            result = &mut work => result,
+            // Ctrl-C ends `ssh`, too, and the work may want to clean up.
+            lost = server.loss() => if was_interrupted() { work.await } else { Err(lost) },
+        }
+    }
+
+    /// Makes a call after Ctrl-C, which may have ended the connection or be about to.
+    pub async fn after_interruption<T, F: Future<Output = Result<T, CommandError>>>(
+        &self,
+        call: impl Fn(Self) -> F,
+    ) -> Result<T, CommandError> {
+        match (call(self.clone()).await, &self.server) {
+            (Err(_), Some(server)) => call(self.on(&SshSession::open(server.login.clone())?)).await,
+            (result, _) => result,
+        }
+    }
+
     /// Returns a client for the node on which the command works.
     pub fn client(&self) -> ApiClient {
         let client = self.remote_client.clone().or_else(|| Some(self.server.as_ref()?.client()));
@@ -113,7 +145,10 @@ impl GlobalOptions {
             client: self.client(),
             data_dir: self.data_dir.clone(),
             socket: self.socket_path(),
-            console: Arc::new(TerminalConsole(self.output)),
+            console: match &self.caller {
+                Some(caller) => Arc::new(caller.clone()),
+                None => Arc::new(TerminalConsole(self.output)),
+            },
         }
     }
 

@@ -7,7 +7,7 @@ use baton_api::shell::suggest;
 use baton_api::view::GroupView;
 use baton_base::id::{GroupName, ServiceName};
 
-use crate::laptop::relay::project_service;
+use crate::laptop::project_service;
 
 /// Group that a command is about.
 #[derive(Clone, Debug, clap::Args)]

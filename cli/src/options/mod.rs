@@ -6,6 +6,7 @@ pub mod external_balancer;
 pub mod global;
 pub mod group;
 pub mod node_config;
+pub mod root_calls;
 pub mod snippets;
 pub mod source;
 pub mod value;

@@ -1,8 +1,4 @@
-//! Root calls: what a command does on a server that the daemon may not, or cannot, do for it.
-//!
-//! Each runs on the server that its [`GlobalOptions`] name. That is this process, or
-//! `baton api-stdio` at the other end of an ssh login. Names and arguments are the wire format
-//! between versions of baton.
+//! The [root calls](crate::options::root_calls) that set up servers, keys and groups.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,9 +6,8 @@ use std::net::IpAddr;
 use baton_api::exit::CommandError;
 use baton_backup::import;
 use baton_balancer::domains::certificate::CertificateBundle;
-use baton_base::id::{ChunkHash, GroupName, KeyId, KeyName};
+use baton_base::id::{GroupName, KeyId, KeyName};
 use baton_host::keys;
-use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_mesh::trust::credential::Rights;
 use baton_provision::admission::{credential, token};
 use baton_provision::conversion::{ConversionProposal, ConversionTarget, ServiceConverter};
@@ -22,46 +17,10 @@ use baton_provision::provisioning::{self, PlanSummary, ProvisionRequest, fronten
 use baton_traffic::site::snippets::ConfigSnippets;
 use tokio::task::block_in_place;
 
-use super::{conversion, removal, setup};
 use crate::options::global::GlobalOptions;
-
-/// Defines each function so that it runs where its first argument says, and [`dispatch`].
-macro_rules! root_calls {
-    ($(
-        $(#[$doc:meta])*
-        fn $name:ident($globals:ident $(, $argument:ident: $type:ty)*) -> $output:ty $body:block
-    )+) => {
-        $(
-            $(#[$doc])*
-            pub async fn $name(
-                $globals: &GlobalOptions,
-                $($argument: $type),*
-            ) -> Result<$output, CommandError> {
-                if let Some(server) = &$globals.server {
-                    return server.channel().call_root(stringify!($name), ($($argument,)*)).await;
-                }
-                $body
-            }
-        )+
-
-        /// Runs a call that has arrived over ssh. Its arguments and its result are JSON.
-        pub async fn dispatch(
-            globals: GlobalOptions,
-            name: String,
-            arguments: Vec<u8>,
-        ) -> Result<Vec<u8>, CommandError> {
-            let result = match name.as_str() {
-                $(stringify!($name) => {
-                    let ($($argument,)*) =
-                        serde_json::from_slice(&arguments).map_err(CommandError::refused)?;
-                    serde_json::to_vec(&$name(&globals, $($argument),*).await?)
-                })+
-                _ => return Err(CommandError::refused(format!("this baton has no call {name}"))),
-            };
-            result.map_err(CommandError::error)
-        }
-    };
-}
+use crate::options::root_calls::root_calls;
+use crate::provision::{conversion, removal, setup};
+use baton_base::time::UnixTime;
 
 root_calls! {
     /// Returns whether the server can admit new members.
@@ -79,15 +38,13 @@ root_calls! {
         setup::addresses::keep_local(globals, ip).await
     }
 
-    /// Creates a join token for one server.
-    fn issue_token(globals, role: MemberRole) -> String {
-        let options = token::JoinTokenOptions::for_one(role, &ServerRights::all());
+    fn issue_token(globals, options: token::JoinTokenOptions) -> String {
         Ok(token::issue(&globals.client_context(), options).await?.to_string())
     }
 
     /// Creates a signing key, and returns its secret text.
-    fn issue_key(globals, name: KeyName, rights: Rights) -> String {
-        let key = credential::issue(&globals.client_context(), name, rights, None).await?;
+    fn issue_key(globals, name: KeyName, rights: Rights, expires: Option<UnixTime>) -> String {
+        let key = credential::issue(&globals.client_context(), name, rights, expires).await?;
         Ok(key.to_secret_text())
     }
 
@@ -100,11 +57,6 @@ root_calls! {
     /// Allows a key to deploy to a group. Returns whether that is a change.
     fn grant_deploy(globals, key: KeyId, group: GroupName) -> bool {
         credential::grant_deploy(&globals.client_context(), key, &group).await
-    }
-
-    /// Cancels the build of an upload.
-    fn cancel_build(globals, upload: ChunkHash) -> () {
-        baton_deploy::job::cancel(upload).await
     }
 
     fn listening_ports(globals) -> BTreeSet<u16> {

@@ -37,7 +37,9 @@ impl SshSession {
         let pipe = || io::pipe().map_err(CommandError::error);
         let ((requests, input), (output, mut responses)) = (pipe()?, pipe()?);
         let requests = Input::File(OwnedFd::from(requests).into());
-        let (child, server) = (self.start("exec baton api-stdio -o json", requests)?, self.clone());
+        let script =
+            format!("exec {}", super::shell::baton_command(&["api-stdio".into(), "-ojson".into()]));
+        let (child, server) = (self.start(&script, requests)?, self.clone());
         let (sender, exit) = oneshot::channel();
         // Not in the runtime's pool, which has a limit, because this lasts as long as the command.
         std::thread::spawn(move || {

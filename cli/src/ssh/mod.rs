@@ -169,7 +169,7 @@ impl SshSession {
         self.config.get("user")
     }
 
-    fn has_closed(&self) -> bool {
+    pub fn has_closed(&self) -> bool {
         self.connection.as_ref().is_some_and(|it| it.has_closed())
     }
 

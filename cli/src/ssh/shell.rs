@@ -128,6 +128,13 @@ pub fn forward_output(
     failure.map_or(Ok(status), Err)
 }
 
+/// Returns the command line that runs a server's baton, with the context of this machine's shell.
+pub fn baton_command(args: &[std::ffi::OsString]) -> String {
+    let args = String::from_iter(args.iter().map(|it| format!(" {}", quote_os_str(it))));
+    let context = serde_json::to_string(baton_api::shell::context()).unwrap_or_default();
+    format!("env {}={} baton{args}", baton_api::shell::CONTEXT_VARIABLE, shell_quote(&context))
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Seek as _;

@@ -1,6 +1,7 @@
 //! Detects that a command should stop: by a signal, or because nobody reads its output.
 
 use std::future::{pending, ready};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use baton_api::exit::CommandError;
@@ -23,12 +24,27 @@ pub struct Signals {
     hangup: Option<unix::Signal>,
 }
 
+/// Number of [`Signals`] that exist.
+static CATCHERS: AtomicUsize = AtomicUsize::new(0);
+
+static WAS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Time in which a command that stops at Ctrl-C can print its last line.
+const INTERRUPTION_GRACE: Duration = Duration::from_millis(100);
+
+impl Drop for Signals {
+    fn drop(&mut self) {
+        CATCHERS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Signals {
     pub fn catch() -> Result<Self, CommandError> {
         let catch = |kind| signal(kind).map_err(CommandError::error);
         let hangup = (!ignores_hangup()).then(|| catch(SignalKind::hangup())).transpose()?;
         let (interrupt, terminate) =
             (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+        CATCHERS.fetch_add(1, Ordering::Relaxed);
         Ok(Self { interrupt, terminate, hangup })
     }
 
@@ -71,15 +87,27 @@ pub fn before_hangup(cleanup: fn()) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Runs `cleanup` before any of the [`Signals`] ends this process, even at a prompt.
+/// Runs `cleanup` before any of the [`Signals`] ends this process, even at a prompt. While the
+/// command catches them itself, it decides what they mean.
 pub fn before_interruption(cleanup: fn()) -> Result<(), CommandError> {
     let mut signals = Signals::catch()?;
     tokio::spawn(async move {
-        let signal = signals.next().await;
-        cleanup();
-        std::process::exit(128 + signal.as_raw());
+        loop {
+            let signal = signals.next().await;
+            WAS_INTERRUPTED.store(true, Ordering::Relaxed);
+            sleep(INTERRUPTION_GRACE).await;
+            if CATCHERS.load(Ordering::Relaxed) == 1 {
+                cleanup();
+                std::process::exit(128 + signal.as_raw());
+            }
+        }
     });
     Ok(())
+}
+
+/// Returns whether [`before_interruption`] has seen a signal.
+pub fn was_interrupted() -> bool {
+    WAS_INTERRUPTED.load(Ordering::Relaxed)
 }
 
 /// Waits until both standard output and standard error have lost their reader.

@@ -38,12 +38,9 @@ fn with_clock<T>(work: impl FnOnce(&mut Option<PhaseClock>) -> T) -> T {
     work(&mut CLOCK.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Starts the clock. `upload` is the time that a laptop has spent before it relayed the command.
-pub fn start(upload: Option<Duration>) {
-    let mut totals = BTreeMap::new();
-    totals.extend(upload.map(|time| (DeployPhase::Upload, time)));
+pub fn start() {
     let current = (DeployPhase::Pack, Instant::now());
-    with_clock(|clock| *clock = Some(PhaseClock { current, totals }));
+    with_clock(|clock| *clock = Some(PhaseClock { current, totals: BTreeMap::new() }));
 }
 
 pub fn enter(phase: DeployPhase) {

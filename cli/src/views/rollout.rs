@@ -506,12 +506,15 @@ pub async fn follow(
     no_wait: bool,
     timeout: Duration,
 ) -> CommandResult {
-    if format.progress() == OutputFormat::Text {
-        warn_if_in_maintenance(context, group).await;
-    }
+    let warning = async {
+        if format.progress() == OutputFormat::Text {
+            warn_if_in_maintenance(context, group).await;
+        }
+    };
     if !no_wait {
-        return wait(context, group, started_rollout.rollout, timeout).await;
+        return tokio::join!(warning, wait(context, group, started_rollout.rollout, timeout)).1;
     }
+    warning.await;
     let message = format!(
         "the rollout is in progress. To wait for its end: {}",
         suggest(Fix::wait_for_rollout(group))

@@ -365,6 +365,7 @@ pub(crate) fn submit(world: &mut World, host: Host, operation: Operation) {
 }
 
 /// Returns the operation that applies `change` to the newest document of a group.
+#[allow(clippy::expect_used)] // the document names only servers of the same state
 pub(crate) fn change_policy(world: &World, group: &GroupName, change: PolicyChange) -> Operation {
     let cluster = world.checker.newest_state();
     let mut document = cluster.document(group);

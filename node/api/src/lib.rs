@@ -27,6 +27,7 @@ pub mod output;
 pub mod problem;
 pub mod remote_request;
 pub mod request;
+pub mod request_stream;
 pub mod requirements;
 pub mod routes;
 pub mod settings;

@@ -7,8 +7,8 @@ use baton_problem::fix::prose;
 
 use crate::fix::{Fix, ShellContext};
 
-/// Holds the [`ShellContext`] of a command that a laptop has relayed to this server, as JSON.
-pub const CONTEXT_VARIABLE: &str = "BATON_RELAYED_READER";
+/// Holds the [`ShellContext`] of the laptop that has started this process over `ssh`, as JSON.
+pub const CONTEXT_VARIABLE: &str = "BATON_LAPTOP";
 
 static CONTEXT: OnceLock<ShellContext> = OnceLock::new();
 

@@ -23,8 +23,7 @@ use baton_api::client::remote::{RemoteServer, Stream};
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::problem::{self, ProblemKind};
-use baton_api::routes;
-use baton_api::upload::{UploadError, UploadResponse, with_length};
+use baton_api::upload::{UploadError, UploadResponse};
 use baton_api::version_names::{VERSION_ATTEMPTS, timestamp_version};
 use baton_api::view::{RolloutPlan, format_bytes};
 use baton_api::wall_clock::unix_time;
@@ -270,7 +269,6 @@ impl UploadTransport for ReleaseTransport<'_> {
         &mut self,
         requests: mpsc::Receiver<Vec<u8>>,
     ) -> Result<UploadResponse, UploadError> {
-        let (route, path) = (routes::upload(), routes::upload().path);
-        self.0.send_stream(route, path, requests, |request| with_length(&request)).await
+        self.0.send_upload(requests).await
     }
 }

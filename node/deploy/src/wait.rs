@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
 
-use baton_api::context::{ClientContext, RolloutReporter};
+use baton_api::context::{ClientContext, RolloutReporter, SilentReporter};
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::RolloutQuery;
 use baton_api::shell::suggest;
-use baton_api::view::{RolloutState, RolloutView, first_line};
+use baton_api::view::{RolloutState, first_line};
 
 /// Between these bounds, the polls make a wait at most a twentieth longer.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -48,15 +48,26 @@ pub async fn wait_silently(
     watch_rollout(context, Box::new(SilentReporter), group, rollout_id, timeout).await
 }
 
-pub(crate) struct SilentReporter;
-
-impl RolloutReporter for SilentReporter {
-    fn update(&mut self, _: &RolloutView) {}
-
-    fn finish(&mut self, _: &RolloutView) {}
+/// Like [`poll_rollout`], until Ctrl-C.
+async fn watch_rollout(
+    context: &ClientContext,
+    reporter: Box<dyn RolloutReporter>,
+    group: &GroupName,
+    rollout_id: Option<String>,
+    timeout: Duration,
+) -> CommandResult {
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => {
+            let fix = suggest(Fix::wait_for_rollout(group));
+            let message = format!("the rollout continues. To wait for it again: {fix}");
+            Err(CommandError { message, exit: Exit::TimedOut })
+        }
+        exit = poll_rollout(context, reporter, group, rollout_id, timeout) => exit,
+    }
 }
 
-async fn watch_rollout(
+async fn poll_rollout(
     context: &ClientContext,
     mut reporter: Box<dyn RolloutReporter>,
     group: &GroupName,
@@ -119,16 +130,8 @@ async fn watch_rollout(
             );
             return Err(CommandError { message: text, exit: Exit::TimedOut });
         }
-        tokio::select! {
-            () = tokio::time::sleep((started_at.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)) => {}
-            _ = tokio::signal::ctrl_c() => {
-                let text = format!(
-                    "the rollout continues. To wait for it again: {}",
-                    suggest(Fix::wait_for_rollout(group))
-                );
-                return Err(CommandError { message: text, exit: Exit::TimedOut });
-            }
-        }
+        tokio::time::sleep((started_at.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
+            .await;
     }
 }
 

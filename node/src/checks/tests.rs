@@ -2,7 +2,6 @@
 
 use baton_api::problem::{Problem, ProblemKind, describe};
 use baton_base::id::NodeId;
-use baton_document::activation::Activation;
 use baton_operations::shared_storage::PathSharing;
 use baton_release::header::SourceKind;
 use baton_service::preflight::PreflightFacts;

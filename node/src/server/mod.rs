@@ -11,7 +11,6 @@ pub(crate) mod handlers;
 #[cfg(test)]
 mod openapi;
 pub mod remote;
-pub(crate) mod request_stream;
 mod routes;
 mod signature;
 #[cfg(test)]

@@ -17,7 +17,7 @@
 //! With each list of missing chunks, the server names a *base*: its chunks that the missing ones probably replace.
 //! The client sends patches against those that it has kept from its last upload, or whose signatures it asks for.
 //!
-//! A [`UploadTransport`] carries the requests: [`pipe`] for ssh, and HTTP for a client with a key.
+//! A [`UploadTransport`] carries the requests as the body of an HTTP request, over ssh or with a key.
 //!
 //! - `sender`, `receiver`: the two sides of the protocol
 //! - `base`, `encoder`: the server's and the client's part of the patches
@@ -27,7 +27,6 @@ mod base;
 pub mod cache;
 mod encoder;
 mod file_list;
-pub mod pipe;
 mod receiver;
 mod sender;
 mod sent_chunks;

@@ -1,6 +1,5 @@
 //! Tests of uploads, with pipes in place of ssh.
 
-use std::io::{self, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -23,7 +22,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::cache::{CacheKind, UploadCache};
-use crate::{Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport, pipe};
+use crate::{Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport};
 
 fn shell(directory: &Path, script: &str) {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
@@ -52,7 +51,7 @@ impl Console for Warnings {
     }
 }
 
-/// A site with 4 MB of random bytes and 2 MB of text, and a server that is reached through pipes.
+/// A site with 4 MB of random bytes and 2 MB of text, and a server whose connections can be cut.
 struct Fixture {
     root: TempDir,
     site: PathBuf,
@@ -68,21 +67,20 @@ impl UploadTransport for Fixture {
         &mut self,
         requests: mpsc::Receiver<Vec<u8>>,
     ) -> Result<UploadResponse, UploadError> {
-        let ((input, mut server), (responses, output)) = (io::pipe().unwrap(), io::pipe().unwrap());
-        let (receiver, mut input) = (self.receiver.clone(), input.take(self.cut_after));
-        let thread = std::thread::spawn(move || {
-            let _ = pipe::serve(&receiver, BufReader::new(&mut input), output);
-            input.limit()
-        });
-        server.write_all(pipe::GREETING).unwrap();
-        let mut responses = BufReader::new(b"Welcome, without a line break".chain(responses));
-        let response = pipe::exchange(&mut server, &mut responses, requests).await;
-        drop(server);
-        self.wire_bytes += self.cut_after - thread.join().unwrap();
-        self.wire_bytes +=
-            response.as_ref().map_or(0, |it| serde_json::to_vec(it).unwrap().len() as u64);
+        let (mut requests, mut bytes_left) = (requests, self.cut_after);
+        let mut response = UploadResponse::Stored;
         self.exchanges += 1;
-        response.map_err(|error| UploadError::Interrupted(CommandError::error(error)))
+        while let Some(request) = requests.recv().await {
+            let length = baton_api::upload::with_length(&request).len() as u64;
+            self.wire_bytes += length.min(bytes_left);
+            let cut_off = || UploadError::Interrupted(CommandError::error("cut off"));
+            bytes_left = bytes_left.checked_sub(length).ok_or_else(cut_off)?;
+            if matches!(response, UploadResponse::Stored) {
+                response = self.receiver.handle(&UploadReceiver::decode_request(&request)?)?;
+            }
+        }
+        self.wire_bytes += serde_json::to_vec(&response).unwrap().len() as u64;
+        Ok(response)
     }
 }
 
@@ -290,12 +288,6 @@ fn quota_of_a_key_counts_what_is_in_its_cache() {
     assert!(cache.put(&[b"three"]).unwrap_err().to_string().contains("a key may upload 2.0 GiB"));
     std::fs::remove_file(large_file).unwrap();
     cache.put(&[b"three"]).unwrap();
-}
-
-#[test]
-fn old_laptop_is_told_to_upgrade() {
-    let error = pipe::serve(&Fixture::new().receiver, &b"baton upload 1\n"[..], io::sink());
-    assert!(error.unwrap_err().message.contains("Upgrade baton on this machine"));
 }
 
 #[tokio::test]

@@ -147,7 +147,13 @@ impl TestCluster {
         }
         let max_unavailable = Some(cap.parse().unwrap());
         let change = PolicyChange { max_unavailable, ..PolicyChange::default() };
-        mesh.submit_ok(1, mesh.policy_command(&group, change));
+        // The golden files hold this mesh's log, which has only commands of the first formats.
+        let command = crate::group::stored_v7::SetGroup {
+            group: group.clone(),
+            change,
+            person: String::new(),
+        };
+        mesh.submit_ok(1, ClusterCommand::SetGroupV7(command));
         mesh.roll_out(old);
         let done = Decision { verdict: Some(RolloutVerdict::Done), ..mesh.decision() };
         mesh.submit_ok(1, ClusterCommand::Decide(done));

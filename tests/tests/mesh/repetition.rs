@@ -110,3 +110,31 @@ fn rollout_paused_by_a_task_uses_a_corrected_variable() {
         assert!(output.contains("MODE overrides that in baton.toml"), "{output}");
     }
 }
+
+#[test]
+fn admins_who_change_different_keys_at_once_all_succeed() {
+    let mesh = TestMesh::start(3, "1");
+    let socket = mesh.data_dir(1).join("baton.sock");
+    let post = |path: &str, body: &str| {
+        let socket = socket.display();
+        format!("curl -sSf --unix-socket {socket} --json '{body}' http://baton/v1/groups/web{path}")
+    };
+    let changes = [
+        "baton group set web --soak 7s".to_owned(),
+        "baton group set web --jobs off".to_owned(),
+        "baton group create web --disposable /cache".to_owned(),
+        post("", r#"{"change": {"watch_ms": 9000}}"#),
+        post("/definition", r#"{"separate_files": true, "person": "ann"}"#),
+    ];
+    std::thread::scope(|threads| {
+        for (index, line) in changes.iter().enumerate() {
+            let mut command = mesh.shell(index % 3, line);
+            threads.spawn(move || run(&mut command).assert_code(0));
+        }
+    });
+    let keys = ["soak = \"7s\"", "jobs = false", "\"/cache\"", "watch = \"9s\"", "files = true"];
+    baton_tests::mesh::wait("the document has all changes", || {
+        let document = run_shell(&mesh, "baton group show web").assert_code(0).stdout;
+        keys.iter().all(|key| document.contains(key)).then_some(())
+    });
+}

@@ -18,7 +18,7 @@ mod provisioning;
 mod remove;
 mod restarts;
 mod set;
-mod show;
+pub mod show;
 mod submit;
 mod suspend;
 

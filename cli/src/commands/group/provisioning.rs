@@ -19,7 +19,6 @@ use baton_traffic::site::snippets::ConfigSnippets;
 use super::builder;
 use super::change::{ChangeProposal, ChangeSource, GroupChange};
 use super::consent::{has_work, join_names};
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::options::group::{NEW_GROUP_HINT, other_service};
 use crate::provision::removal::undo_on_servers;
@@ -273,7 +272,7 @@ impl GroupChange {
         let changes_site =
             matches!(self.source, ChangeSource::Create) && site(before) != site(after);
         let (Some(service), group) =
-            (relay::project_service().filter(|_| changes_site), &self.group)
+            (crate::laptop::project_service().filter(|_| changes_site), &self.group)
         else {
             return Ok(());
         };

@@ -81,17 +81,12 @@ pub struct SetArguments {
     activation: SettingsRolloutOptions,
 }
 
-impl SetArguments {
-    /// Returns whether the command logs in to servers.
-    pub fn needs_server_access(&self) -> bool {
-        self.options.affects_servers()
-    }
-}
-
 pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandResult {
     let group_option = GroupOption { group: arguments.group.or(arguments.named) };
-    let group = group_option.resolve(&globals.client()).await?;
-    reject_unknown_group(globals, &group).await?;
+    baton_deploy::await_group(&globals.client_context(), group_option.group.as_ref()).await;
+    let groups = globals.client().groups().await?;
+    let group = group_option.select(&groups)?;
+    reject_unknown_group(&groups, &group)?;
     let policy = arguments.policy;
     // This also refuses wrong values before anything is changed.
     let freeze = policy.applied_to(Policy::default())?.freeze;
@@ -144,12 +139,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
 }
 
 /// A mistyped name must not create a group. The first group of a mesh cannot be a mistyped other one.
-async fn reject_unknown_group(
-    globals: &GlobalOptions,
-    group: &GroupName,
-) -> Result<(), CommandError> {
-    baton_deploy::await_group(&globals.client_context(), Some(group)).await;
-    let groups = globals.client().groups().await?;
+fn reject_unknown_group(groups: &[GroupView], group: &GroupName) -> Result<(), CommandError> {
     let names = Vec::from_iter(groups.iter().map(|view| view.name.as_str()));
     if names.is_empty() || names.contains(&group.as_str()) {
         return Ok(());
@@ -225,7 +215,7 @@ async fn print_policy(
         });
     }
     if (policy.strategy == Some(RolloutStrategy::Canary) || policy.canary.is_some())
-        && fetch_group(globals, group).await?.settings.behind.is_none()
+        && changed_group.iter().all(|view| view.settings.behind.is_none())
     {
         let apply_command = suggest(Fix::apply_haproxy(group));
         globals.print_progress(|| {

@@ -41,13 +41,14 @@ impl GroupChange {
     /// Replaces the group's document, and waits until its servers and balancers have followed.
     pub async fn submit(&self, globals: &GlobalOptions) -> Result<AppliedChange, CommandError> {
         let (group, options, client) = (&self.group, &self.options, globals.client());
-        let view = fetch_group(globals, group).await.ok();
-        let proposal = retry_conflicts(|| async {
-            let DocumentView { document: before, generation, .. } = client.document(group).await?;
+        let (view, proposal) = retry_conflicts(|| async {
+            let (view, document) =
+                tokio::join!(fetch_group(globals, group), client.document(group));
+            let (view, DocumentView { document: before, generation, .. }) = (view.ok(), document?);
             let after = self.apply_to(&before)?;
             check_frontend(view.as_ref(), &before, &after)?;
             self.check_unchanged(&before, &after)?;
-            self.replace_document(globals, before, after, generation).await
+            Ok((view, self.replace_document(globals, before, after, generation).await?))
         })
         .await?;
         let (ChangeProposal { before, after, preview, .. }, mut messages) = (&proposal, Vec::new());

@@ -15,12 +15,13 @@ use baton_service::output::{self, DEFAULT_LINES, LINES_MAX};
 use baton_source::definition;
 use reader::{LineFormat, LogReader};
 
-use crate::laptop::Laptop;
-use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::ssh::{Input, SshSession, parse_destination, shell_quote};
+use crate::options::root_calls::root_calls;
+use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::output::{OutputFormat, eprint_line, show};
+
+const HINT_INPUT_BYTES_MAX: usize = 256 * 1024;
 
 /// Show or follow the lines that a service writes.
 ///
@@ -49,9 +50,6 @@ pub struct Arguments {
     /// Show only this server. A name that the mesh does not have, or one with a user, is reached over ssh with your own keys.
     #[arg(long = "server", value_name = "[USER@]SERVER", value_parser = parse_destination)]
     on: Option<String>,
-    /// Show only the server on which the command runs.
-    #[arg(long, hide = true, conflicts_with = "on")]
-    here: bool,
 }
 
 impl Arguments {
@@ -77,71 +75,50 @@ impl Arguments {
             ..Default::default()
         }
     }
-
-    /// Returns the shell command that prints a server's local log. If [`Self::is_plain_tail`]
-    /// holds, it uses only options that every released version of baton understands.
-    fn local_log_command(&self, format: OutputFormat) -> String {
-        let options = [
-            self.group.group.as_ref().map(|it| format!("--group={it}")),
-            self.lines.map(|it| format!("--lines={it}")),
-            self.follow.then(|| "--follow".to_owned()),
-            self.since.map(|it| format!("--since=@{it}")),
-            self.grep.as_ref().map(|it| format!("--grep={it}")),
-            (!self.is_plain_tail()).then(|| "--here".to_owned()),
-        ];
-        let args = ["logs", format.as_flag()]
-            .map(str::to_owned)
-            .into_iter()
-            .chain(options.into_iter().flatten());
-        match self.is_plain_tail() {
-            true => {
-                format!("exec baton {}", Vec::from_iter(args.map(|it| shell_quote(&it))).join(" "))
-            }
-            false => format!("exec {}", RelayedCommand::new(args).shell_command()),
-        }
-    }
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     output::validate(&arguments.query()).map_err(CommandError::refused)?;
-    if let Some(laptop) = &globals.laptop {
-        return run_from_laptop(globals, laptop, &arguments).await;
-    }
-    let client = globals.client();
-    let server = match &arguments.on {
-        Some(host)
-            if !relay::is_relayed()
-                && !is_readable_through_mesh(globals, host, &arguments).await =>
+    let login = match (&arguments.on, &globals.laptop) {
+        (Some(host), Some(laptop))
+            if host.contains('@') || !is_connected(globals, host).await? =>
         {
-            let ssh_session = SshSession::connect_unattended(host.as_str())?;
-            return relay::wait(
-                &ssh_session,
-                ssh_session.start(&arguments.local_log_command(globals.output), Input::Empty)?,
-            )
-            .await
-            .map(Exit::from_status);
+            Some(SshSession::open(laptop.login_for(host))?)
         }
-        None if arguments.here => client.status().await?.node,
-        requested_server => requested_server.clone(),
+        (Some(host), None) if !is_readable_through_mesh(globals, host, &arguments).await => {
+            Some(SshSession::connect_unattended(host.as_str())?)
+        }
+        _ => None,
     };
+    let globals = &login.as_ref().map_or_else(|| globals.connect(), |it| Ok(globals.on(it)))?;
+    globals.until_lost(print(globals, &arguments, login.is_some())).await
+}
+
+/// `is_direct` means that the API is that of the server which `--server` names.
+async fn print(globals: &GlobalOptions, arguments: &Arguments, is_direct: bool) -> CommandResult {
+    let client = globals.client();
     let group = arguments.group.clone().resolve_deployed(&client).await?;
-    // A plain tail that is run directly on a server (not relayed from a laptop, and without
-    // `--remote`) shows only that server's log.
-    if arguments.is_plain_tail()
-        && server.is_none()
-        && !relay::is_relayed()
-        && globals.remote_client.is_none()
-    {
+    // A server needs no key for its own lines.
+    let is_on_server = globals.server.is_none() && globals.remote_client.is_none();
+    if arguments.is_plain_tail() && (is_direct || (is_on_server && arguments.on.is_none())) {
         let lines = client.logs(&group, &LogTailQuery { lines: arguments.query().lines }).await?;
-        return Ok(show_plain(globals, &group, &lines, "this server"));
+        return show_plain(
+            globals,
+            group,
+            &lines,
+            arguments.on.as_deref().unwrap_or("this server"),
+        )
+        .await;
     }
+    let server = if is_direct { client.status().await?.node } else { arguments.on.clone() };
     let mut reader = LogReader::new(client, group.clone(), server.clone(), arguments.query());
     let lines = reader.last_lines().await?;
     if arguments.is_plain_tail() {
         let line_format = if server.is_some() { LineFormat::Bare } else { LineFormat::Prefixed };
         let lines =
             Vec::from_iter(lines.iter().flat_map(|it| reader.format_entry(it, line_format)));
-        return Ok(show_plain(globals, &group, &lines, server.as_deref().unwrap_or("its servers")));
+        return show_plain(globals, group, &lines, server.as_deref().unwrap_or("its servers"))
+            .await;
     }
     if lines.is_empty() && !arguments.follow {
         eprint_line(&format!("the service of {group} has written no such line"));
@@ -152,23 +129,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-async fn run_from_laptop(
-    globals: &GlobalOptions,
-    laptop: &Laptop,
-    arguments: &Arguments,
-) -> CommandResult {
-    let Some(host) = &arguments.on else {
-        return RelayedCommand::from_command_line()?.run(&laptop.connect()?).await;
-    };
-    if !host.contains('@') {
-        let entry_server = laptop.connect()?;
-        if entry_server.client().nodes().await?.iter().any(|it| it.name == *host && it.connected) {
-            return RelayedCommand::from_command_line()?.run(&entry_server).await;
-        }
-    }
-    let ssh_session = SshSession::open(laptop.login_for(host))?;
-    let child = ssh_session.start(&arguments.local_log_command(globals.output), Input::Empty)?;
-    relay::wait(&ssh_session, child).await.map(Exit::from_status)
+/// Returns whether `host` is a member that the laptop's first server hears.
+async fn is_connected(globals: &GlobalOptions, host: &str) -> Result<bool, CommandError> {
+    Ok(globals.connect()?.client().nodes().await?.iter().any(|it| it.name == host && it.connected))
 }
 
 /// Returns whether the log of `host` can be read through the mesh. If `host` is a member and that
@@ -192,22 +155,30 @@ async fn is_readable_through_mesh(
         .is_ok()
 }
 
-fn show_plain(
+async fn show_plain(
     globals: &GlobalOptions,
-    group: &GroupName,
+    group: GroupName,
     lines: &[String],
     location: &str,
-) -> Exit {
+) -> CommandResult {
     show(globals.output, &lines, |lines| match lines.is_empty() {
         true => format!("the service of {group} has written nothing on {location}"),
         false => lines.join("\n"),
     });
     if globals.output == OutputFormat::Text {
-        troubleshooting_hint(globals, group, &lines.join("\n"))
-            .iter()
-            .for_each(|it| eprint_line(it));
+        // The error that a hint explains is among the last lines.
+        let last_lines = lines.iter().rev().take(DEFAULT_LINES as usize).map(String::as_str);
+        let text =
+            baton_base::text::shorten(&Vec::from_iter(last_lines).join("\n"), HINT_INPUT_BYTES_MAX);
+        log_hint(globals, group, text).await?.iter().for_each(|it| eprint_line(it));
     }
-    Exit::Done
+    Ok(Exit::Done)
+}
+
+root_calls! {
+    fn log_hint(globals, group: GroupName, text: String) -> Option<String> {
+        Ok(troubleshooting_hint(globals, &group, &text))
+    }
 }
 
 /// Returns a hint on where else to find the errors, or on how to fix an error in `log_text`.

@@ -50,8 +50,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     // Check the destination before the long transfer. The real temporary directory is created only
     // once signals are caught, so that it is always removed.
     drop(temp_dir_next_to(&destination)?);
-    if let Some(laptop) = &globals.laptop {
-        return download(globals, &laptop.connect()?, &arguments, &destination);
+    if let Some(server) = &globals.server {
+        return download(globals, server, &arguments, &destination);
     }
     let request = FetchRequest { release: arguments.release };
     let (transfer, tree) =

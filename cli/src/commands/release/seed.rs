@@ -6,22 +6,24 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{GroupView, SeedResult};
-use baton_base::id::{ServiceName, Version};
-use baton_deploy::input::FileInput;
+use baton_base::id::{GroupName, ServiceName, Version};
+use baton_deploy::input::{FileInput, Input};
 use baton_deploy::spread::{ReleaseReceiver, ReleaseSpread};
 use baton_deploy::{build, plain, plan, seeding};
 use baton_source::definition::service_of;
 use clap::builder::ArgPredicate;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
+use crate::options::root_calls::root_calls;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
 use crate::provision::settings::find_group;
 use crate::terminal::output::{eprint_line, show};
 use crate::transfer;
+use crate::transfer::deployment::{Destination, ServerInput};
+use baton_release::header::SourceKind;
 
 /// Create a release from a directory, a file or an image, and spread it to a group's servers without activating it.
 ///
@@ -66,46 +68,53 @@ struct SpreadResult<'a> {
     servers: Vec<ReleaseReceiver>,
 }
 
-pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let Arguments { source, group, mut service, version, wait, timeout, asset, image, .. } =
-        arguments;
-    let (context, asset, image) = (globals.client_context(), asset.into(), image.into());
-    let source = match transfer::uploaded_source(globals)? {
-        Some(source) => source,
-        None => {
-            let files = FileInput::parse(&relay::whole_source(&source)?, asset, image, false)?;
-            if let Some(url) = files.url() {
-                if let Some(laptop) = &globals.laptop {
-                    return RelayedCommand::for_download(url)?.run(&laptop.connect()?).await;
-                }
-                let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
-                plain::check_url(&context, &plan::fetch(&context.client, &name, None).await?)?;
-            } else if let Some(laptop) = &globals.laptop {
-                let takes_plain = laptop.may_take_plain_release(&group, service.as_ref());
-                let (source, mut server) = (
-                    files
-                        .for_upload(
-                            &context,
-                            version.as_ref(),
-                            takes_plain,
-                            laptop.server_architecture(&group, service.as_ref()),
-                        )
-                        .await?,
-                    laptop.connect()?,
-                );
-                let other_servers = laptop.other_publishers(globals, &server);
-                return transfer::upload(globals, &mut server, other_servers, source)?
-                    .run(&server)
-                    .await;
+/// What a release is made for.
+#[derive(Serialize, Deserialize)]
+pub struct SeedTarget {
+    group: Option<GroupName>,
+    service: Option<ServiceName>,
+    version: Option<Version>,
+}
+
+/// A release that has begun to spread.
+#[derive(Serialize, Deserialize)]
+pub struct SeededRelease {
+    release: SeedResult,
+    source_kind: SourceKind,
+    group: Option<GroupView>,
+    /// How long the packing has taken, during which parts of the release spread already.
+    packing_time: Duration,
+}
+
+root_calls! {
+    fn seed(globals, input: ServerInput, target: SeedTarget) -> SeededRelease {
+        seed_here(globals, input.try_into()?, target).await
+    }
+}
+
+/// Makes the release on this server.
+async fn seed_here(
+    globals: &GlobalOptions,
+    input: Input,
+    SeedTarget { group, mut service, version }: SeedTarget,
+) -> Result<SeededRelease, CommandError> {
+    let (context, group) = (globals.client_context(), GroupOption { group });
+    let source = match input {
+        Input::Release(name) => {
+            return Err(CommandError::refused(format!("{name} names no files")));
+        }
+        Input::Upload(upload) => transfer::unpack(globals, upload)?,
+        Input::Files(files) => {
+            let name = || group.clone().resolve_for(&context.client, service.as_ref());
+            if files.url().is_some() {
+                plain::check_url(
+                    &context,
+                    &plan::fetch(&context.client, &name().await?, None).await?,
+                )?;
             }
-            let takes_plain = async {
-                let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
-                plain::is_taken_by(&context, &name).await
-            };
-            let architecture = async {
-                let name = group.clone().resolve_for(&context.client, service.as_ref()).await?;
-                plan::server_architecture(&context.client, &name).await
-            };
+            let takes_plain = async { plain::is_taken_by(&context, &name().await?).await };
+            let architecture =
+                async { plan::server_architecture(&context.client, &name().await?).await };
             let source = files.fetch(&context, None, takes_plain, architecture).await?;
             source.check(&context, version.as_ref())?;
             source.without_ignored(&context)?
@@ -130,9 +139,38 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         None => source,
     };
     let started_at = Instant::now();
-    let release = &seeding::seed(&context, &source, service, version).await?;
-    let source_kind = source.source_kind;
-    drop(source);
+    let release = seeding::seed(&context, &source, service, version).await?;
+    let is_meant = |view: &GroupView| {
+        is_named || view.service.as_ref().is_none_or(|it| *it == release.service)
+    };
+    let group = group.map(|(view, _)| view).filter(is_meant);
+    Ok(SeededRelease {
+        release,
+        source_kind: source.source_kind,
+        group,
+        packing_time: started_at.elapsed(),
+    })
+}
+
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let Arguments { source, group, service, version, wait, timeout, asset, image, .. } = arguments;
+    let input = Input::Files(FileInput::parse(&source, asset.into(), image.into(), false)?);
+    let target = SeedTarget { group: group.group.clone(), service, version };
+    let mut globals = globals.connect()?;
+    let SeededRelease { release, source_kind, group, packing_time } = match globals.laptop.clone() {
+        Some(laptop) => {
+            let status = &globals.client().status().await?;
+            let group = group.select_for(&status.groups, target.service.as_ref());
+            let destination =
+                Destination { status, group, version: target.version.as_ref(), builds: false };
+            let (on_server, input) = laptop.send(&globals, &input, destination).await?;
+            globals = on_server;
+            seed(&globals, input, target).await?
+        }
+        None => seed_here(&globals, input, target).await?,
+    };
+    let (context, release, group) = (globals.client_context(), &release, group.as_ref());
+    let started_at = Instant::now().checked_sub(packing_time).unwrap_or_else(Instant::now);
     if let Some(blocker) = &release.obstacle {
         show(globals.output, release, seeding::describe);
         let message = format!(
@@ -141,10 +179,6 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         return Err(CommandError { message, exit: Exit::NoQuorum });
     }
     context.print_progress(|| seeding::describe(release));
-    let is_meant = |view: &&GroupView| {
-        is_named || view.service.as_ref().is_none_or(|it| *it == release.service)
-    };
-    let group = group.as_ref().map(|(view, _)| view).filter(is_meant);
     let spread = ReleaseSpread { context: &context, release, group, source_kind, started_at };
     let (servers, error) = match spread.start().await? {
         Ok(servers) if wait => spread.wait(servers, timeout).await,

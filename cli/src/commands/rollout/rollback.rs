@@ -14,7 +14,6 @@ use baton_rollout::log::command::RolloutOperation;
 use baton_rollout::rollout::state::RolloutDirection;
 
 use super::{latest_rollout, print_accepted, submit_operation};
-use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::value::parse_duration;
@@ -66,20 +65,13 @@ pub struct Arguments {
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let group = arguments.group.clone();
-    // Only this machine has the checkout. git is asked afterward, so that it delays no rollback.
-    let (exit, globals) = match &globals.laptop {
-        Some(laptop) => {
-            let server = laptop.connect()?;
-            (RelayedCommand::from_command_line()?.run(&server).await?, globals.on(&server))
-        }
-        None => (roll_back(globals, arguments).await?, globals.clone()),
-    };
+    let exit = roll_back(globals, arguments).await?;
+    // git is asked afterward, so that it delays no rollback.
     let checkout = std::path::Path::new(".");
     if exit == Exit::Done
-        && !relay::is_relayed()
         && baton_source::git::head(checkout).is_some()
         && let Ok(group) = group.resolve_deployed(&globals.client()).await
-        && let Ok(history) = super::past_rollouts(&globals, &group).await
+        && let Ok(history) = super::past_rollouts(globals, &group).await
     {
         commits::print_rollback(&globals.client_context(), checkout, &history);
     }

@@ -116,34 +116,34 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             let nodes = client.nodes().await?;
             show(globals.output, &nodes, |nodes| servers_table(nodes));
         }
-        Some(ServerSubcommand::Remove { node, keep_token: true }) => {
+        Some(ServerSubcommand::Remove { node, keep_token }) => {
             let (paths, data_warning) = user_data_on(&client, &node).await;
-            client.dismiss_node(&node, &AdminRequest { person: user_name() }).await?;
-            let result = json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false, "data": paths});
-            print_done(
-                globals.output,
-                result,
-                &format!("removed {node}; its join token stays valid{data_warning}"),
-            );
-        }
-        Some(ServerSubcommand::Remove { node, keep_token: false }) => {
-            let (paths, data_warning) = user_data_on(&client, &node).await;
-            let waits_for_quorum = remove(&client, &node).await?;
+            let waits_for_quorum = match keep_token {
+                true => client
+                    .dismiss_node(&node, &AdminRequest { person: user_name() })
+                    .await
+                    .map(|_| false)?,
+                false => remove(&client, &node).await?,
+            };
             let text = match waits_for_quorum {
+                false if keep_token => format!("removed {node}; its join token stays valid"),
                 false => format!(
                     "removed {node}\nIts join token is withdrawn, so no further server can join with it. To keep a token that others share, remove a server with --keep-token"
                 ),
                 true => format!(
-                    "all servers that this one reaches have cut off {node}. The mesh has no majority of its voters, and records the \
+                    "all servers that can be reached have cut off {node}. The mesh has no majority of its voters, and records the \
                      removal once it has one. Start the silent voters. Only if they are lost for good: {}",
                     suggest(Fix::recover())
                 ),
             };
             print_done(
                 globals.output,
-                json!({"removed": node, "waits_for_quorum": waits_for_quorum, "token_withdrawn": true, "data": paths}),
+                json!({"removed": node, "waits_for_quorum": waits_for_quorum, "token_withdrawn": !keep_token, "data": paths}),
                 &(text + &data_warning),
             );
+            if let Some(laptop) = &globals.laptop {
+                laptop.update_project(|project| project.forget(node.as_str()))?;
+            }
         }
         Some(ServerSubcommand::Add(arguments)) => return add::run(globals, arguments).await,
         Some(ServerSubcommand::Prepare(arguments)) => {

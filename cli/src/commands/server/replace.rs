@@ -283,10 +283,10 @@ async fn replace_with_token(globals: &GlobalOptions, name: &NodeName) -> Result<
     let node = node.ok_or_else(|| CommandError::refused(format!("there is no server {name}")))?;
     check_dead(&status, node)?;
     // Issue the token before the removal, so that a failure here changes nothing.
-    let token = match token::can_issue(&globals.client_context()) {
+    let token = match root::can_admit(globals).await? {
         true => {
             let token_options = token::JoinTokenOptions::for_one(node.role, &node.rights);
-            Some(token::issue(&globals.client_context(), token_options).await?.to_string())
+            Some(root::issue_token(globals, token_options).await?)
         }
         false => None,
     };

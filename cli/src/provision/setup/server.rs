@@ -9,8 +9,10 @@ use baton_api::view::MeshStatus;
 use baton_api::wait::{require, wait_until};
 use baton_mesh::diagnosis::TargetState;
 use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::ServerRights;
 use baton_mesh::trust::credential::Rights;
 use baton_mesh::trust::token::JoinToken;
+use baton_provision::admission::token::JoinTokenOptions;
 
 use super::saved_mesh::MeshIdentity;
 use crate::options::global::GlobalOptions;
@@ -132,7 +134,8 @@ pub async fn join(
     server: &SshSession,
     role: MemberRole,
 ) -> Result<(), CommandError> {
-    let token = root::issue_token(globals, role).await?;
+    let token =
+        root::issue_token(globals, JoinTokenOptions::for_one(role, &ServerRights::all())).await?;
     // With `--instead-of`, a server that has left sets its old key and state aside.
     let mesh_id = token.parse::<JoinToken>().ok().map(|it| it.mesh.to_string());
     let has_left = MeshIdentity::read(server)?.is_some_and(|it| Some(it.mesh) == mesh_id);
@@ -184,7 +187,7 @@ pub async fn replace_key(
     // An IPv6 address is not a valid key name.
     let name =
         without_user(host).parse().or_else(|_| "operator".parse()).map_err(CommandError::error)?;
-    let key = root::issue_key(globals, name, rights).await?;
+    let key = root::issue_key(globals, name, rights, None).await?;
     let output = server.run("baton key use", Input::Text(&key))?;
     output.succeeded.then_some(()).ok_or_else(|| key_error(last_line(&output.stderr)))
 }

@@ -1,21 +1,29 @@
-//! The server's end of the API over `ssh`. It runs as root, passes calls of the API on to the
-//! daemon's socket, and runs root calls itself, so that the daemon provisions nothing.
+//! The server's end of the API over `ssh`. It runs as root, and passes calls of the API on to the
+//! daemon's socket. It takes uploads and runs root calls itself, so that the daemon provisions nothing.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use axum::body::Body;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
-use super::{ApiClient, BufferedResponse};
+use super::caller::{CallEvent, Caller};
+use super::streaming::receive_all;
+use super::{ApiClient, BufferedResponse, build_request};
+use crate::error::ApiError;
 use crate::exit::CommandError;
+use crate::request_stream::RequestStream;
+use crate::routes;
+use crate::upload::{self, UploadResponse};
 
 /// Start of the path of a root call. Its name follows.
 pub(super) const ROOT_PREFIX: &str = "/root/";
@@ -23,37 +31,61 @@ pub(super) const ROOT_PREFIX: &str = "/root/";
 /// Marks a call that the gateway may repeat if the daemon restarts.
 pub(super) const IDEMPOTENT_HEADER: &str = "baton-idempotent";
 
+/// Marks a root call from a laptop that can show a progress bar.
+pub(super) const PROGRESS_BAR_HEADER: &str = "baton-progress-bar";
+
 /// The largest request has the systemd units and the environment files of a server.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// A root call under way, whose result is JSON.
-pub type RootCall = BoxFuture<'static, Result<Vec<u8>, CommandError>>;
+/// Twice the window of `ssh`, so that only that one limits an upload.
+const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Serves one laptop until it closes the stream. `call_root` gets a root call's name and arguments.
+/// Each frame of an upload costs the same work, whatever its size.
+const FRAME_BYTES_MAX: u32 = 256 * 1024;
+
+/// What the gateway does itself.
+pub trait RootServices: Send + Sync + 'static {
+    /// Starts a root call. Its arguments and its result are JSON.
+    fn call(&self, name: String, arguments: &[u8], caller: Caller) -> RootCall;
+
+    /// Responds to one request of an upload. Does blocking I/O.
+    fn receive(&self, request: &[u8]) -> Result<UploadResponse, CommandError>;
+}
+
+pub type RootCall = BoxFuture<'static, Result<Value, CommandError>>;
+
+#[derive(Clone)]
+struct Gateway {
+    daemon: ApiClient,
+    services: Arc<dyn RootServices>,
+    root_calls: TaskTracker,
+}
+
+/// Serves one laptop until it closes the stream.
 ///
 /// A root call that has begun runs to its end, even if the laptop is gone: a package manager that
 /// is cut off leaves a server broken.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     socket: PathBuf,
-    call_root: impl Fn(String, Bytes) -> RootCall + Clone + Send + 'static,
+    services: impl RootServices,
 ) -> Result<(), CommandError> {
     let root_calls = TaskTracker::new();
-    let running = root_calls.clone();
+    let (daemon, services) = (ApiClient::Local(socket), Arc::new(services));
+    let gateway = Gateway { daemon, services, root_calls: root_calls.clone() };
     let service = service_fn(move |request| {
-        let (daemon, call_root, running) =
-            (ApiClient::Local(socket.clone()), call_root.clone(), running.clone());
-        let start_root_call = move |name, arguments| running.spawn(call_root(name, arguments));
+        let answer = gateway.clone().answer(request);
         async move {
-            let result = answer(request, &daemon, start_root_call).await;
-            let BufferedResponse { status, bytes } = result.unwrap_or_else(|failed| {
-                let bytes = serde_json::to_vec(&failed).unwrap_or_default().into();
-                BufferedResponse { status: StatusCode::BAD_GATEWAY, bytes }
+            let (status, body) = answer.await.unwrap_or_else(|failed| {
+                (StatusCode::BAD_GATEWAY, serde_json::to_vec(&failed).unwrap_or_default().into())
             });
-            Response::builder().status(status).body(Full::new(bytes))
+            Response::builder().status(status).body(body)
         }
     });
     let result = http2::Builder::new(TokioExecutor::new())
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await;
     root_calls.close();
@@ -61,21 +93,41 @@ pub async fn serve(
     result.map_err(CommandError::error)
 }
 
-async fn answer(
-    request: Request<Incoming>,
-    daemon: &ApiClient,
-    start_root_call: impl FnOnce(String, Bytes) -> JoinHandle<Result<Vec<u8>, CommandError>>,
-) -> Result<BufferedResponse, CommandError> {
-    let (head, body) = request.into_parts();
-    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
-    let body = body.map_err(CommandError::refused)?.to_bytes();
-    let path = head.uri.path_and_query().map_or("", |it| it.as_str());
-    let Some(name) = path.strip_prefix(ROOT_PREFIX) else {
+impl Gateway {
+    async fn answer(self, request: Request<Incoming>) -> Result<(StatusCode, Body), CommandError> {
+        let (head, body) = request.map(Body::new).into_parts();
+        if head.uri.path() == routes::upload().path {
+            return Ok((StatusCode::OK, self.receive(body).await?.into()));
+        }
+        let body =
+            axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(CommandError::refused)?;
+        let path = head.uri.path_and_query().map_or("", |it| it.as_str());
+        if let Some(name) = path.strip_prefix(ROOT_PREFIX) {
+            let (caller, events) = Caller::new(head.headers.contains_key(PROGRESS_BAR_HEADER));
+            let call = self.services.call(name.to_owned(), &body, caller.clone());
+            self.root_calls.spawn(async move { caller.send(CallEvent::End(call.await)).await });
+            let lines = receive_all(events).map(Ok::<_, std::io::Error>);
+            return Ok((StatusCode::OK, Body::from_stream(lines)));
+        }
+        if head.uri.path() == routes::event_stream().path {
+            let response = self.daemon.open(build_request(head.method, path, body)?).await?;
+            return Ok((response.status(), Body::new(response.into_body())));
+        }
         let is_idempotent = head.headers.contains_key(IDEMPOTENT_HEADER);
-        return daemon.exchange(&head.method, path.to_owned(), body, is_idempotent).await;
-    };
-    let json = start_root_call(name.to_owned(), body).await.map_err(CommandError::error)??;
-    Ok(BufferedResponse { status: StatusCode::OK, bytes: json.into() })
+        let BufferedResponse { status, bytes } =
+            self.daemon.exchange(&head.method, path.to_owned(), body, is_idempotent).await?;
+        Ok((status, bytes.into()))
+    }
+
+    async fn receive(&self, body: Body) -> Result<Vec<u8>, CommandError> {
+        let handle = |message: Vec<u8>| {
+            let services = Arc::clone(&self.services);
+            let response = tokio::task::spawn_blocking(move || services.receive(&message));
+            async { Ok(response.await.map_err(ApiError::busy)??) }
+        };
+        let response = RequestStream::new(body).handle_messages(upload::REQUEST_BYTES_MAX, handle);
+        serde_json::to_vec(&response.await?).map_err(CommandError::error)
+    }
 }
 
 #[cfg(test)]
@@ -84,21 +136,60 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures::FutureExt as _;
+    use hyper::body::Bytes;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::unix::pipe;
     use tokio::sync::{Notify, mpsc, oneshot};
 
     use super::*;
     use crate::client::ssh::{GatewayProcess, SshChannel};
+    use crate::context::{Console, ProgressIndicator, RolloutReporter};
     use crate::exit::Exit;
     use crate::request::AdminRequest;
 
-    type Served = JoinHandle<Result<(), CommandError>>;
+    type Served = tokio::task::JoinHandle<Result<(), CommandError>>;
+
+    impl<F: Fn(String, Bytes, Caller) -> RootCall + Send + Sync + 'static> RootServices for F {
+        fn call(&self, name: String, arguments: &[u8], caller: Caller) -> RootCall {
+            self(name, Bytes::copy_from_slice(arguments), caller)
+        }
+
+        fn receive(&self, request: &[u8]) -> Result<UploadResponse, CommandError> {
+            match request {
+                b"full" => Ok(UploadResponse::DiskFull("no room".to_owned())),
+                _ => Ok(UploadResponse::Stored),
+            }
+        }
+    }
+
+    #[derive(Default)]
+    struct Printed(std::sync::Mutex<Vec<String>>);
+
+    impl Console for Printed {
+        fn is_human_readable(&self) -> bool {
+            true
+        }
+        fn print(&self, line: &str) {
+            self.0.lock().unwrap().push(line.to_owned());
+        }
+        fn warn(&self, line: &str) {
+            self.print(&format!("stderr: {line}"));
+        }
+        fn confirm(&self, _: &str) -> bool {
+            unreachable!()
+        }
+        fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>> {
+            None
+        }
+        fn rollout_reporter(&self) -> Box<dyn RolloutReporter> {
+            unreachable!()
+        }
+    }
 
     /// Returns a channel whose gateways are tasks, and a queue that gets each such task.
     fn connect(
         socket: PathBuf,
-        call_root: impl Fn(String, Bytes) -> RootCall + Clone + Send + Sync + 'static,
+        call_root: impl Fn(String, Bytes, Caller) -> RootCall + Clone + Send + Sync + 'static,
     ) -> (Arc<SshChannel>, mpsc::UnboundedReceiver<Served>) {
         let (launched, gateways) = mpsc::unbounded_channel();
         let launch = move || {
@@ -117,15 +208,20 @@ mod tests {
         (Arc::new(SshChannel::new("web1".to_owned(), launch)), gateways)
     }
 
-    fn echo(name: String, arguments: Bytes) -> RootCall {
+    fn echo(name: String, arguments: Bytes, caller: Caller) -> RootCall {
         match name.as_str() {
-            "echo" => async move { Ok(arguments.to_vec()) }.boxed(),
+            "echo" => async move { Ok(serde_json::from_slice(&arguments).unwrap()) }.boxed(),
+            "count" => Box::pin(async move {
+                (0..1000).for_each(|number| caller.print(&format!("{number}\n")));
+                caller.warn("done");
+                Ok(Value::Null)
+            }),
             "hang" => std::future::pending().boxed(),
             _ => async { Err(CommandError::refused("no")) }.boxed(),
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread")]
     async fn calls_share_one_gateway_which_repeats_only_queries() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("socket");
@@ -144,44 +240,73 @@ mod tests {
         assert!(failed.unwrap_err().message.starts_with("web1: the daemon closed the connection"));
 
         let long_text = "x".repeat(REQUEST_BYTES_MAX - 2);
-        assert!(channel.call_root::<String>("echo", &long_text).await.unwrap() == long_text);
-        let too_long = channel.call_root::<String>("echo", long_text + "x").await.unwrap_err();
+        assert!(
+            channel.call_root::<String>("echo", &long_text, &Printed::default()).await.unwrap()
+                == long_text
+        );
+        let too_long = channel
+            .call_root::<String>("echo", long_text + "x", &Printed::default())
+            .await
+            .unwrap_err();
         assert_eq!(too_long.message, "web1: length limit exceeded");
-        let refused = channel.call_root::<()>("other", ()).await.unwrap_err();
+        let refused = channel.call_root::<()>("other", (), &Printed::default()).await.unwrap_err();
         assert_eq!((refused.message.as_str(), refused.exit), ("web1: no", Exit::Refused));
         assert_eq!(gateways.len(), 1);
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread")]
+    async fn all_lines_of_a_root_call_arrive_in_order_before_its_result() {
+        let ((channel, _gateways), console) = (connect(PathBuf::new(), echo), Printed::default());
+        channel.call_root::<()>("count", (), &console).await.unwrap();
+        let expected = (0..1000).map(|number| format!("{number}\n")).chain(["stderr: done".into()]);
+        assert_eq!(console.0.into_inner().unwrap(), Vec::from_iter(expected));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn upload_gets_the_response_to_its_first_request_that_is_not_stored() {
+        let (channel, _gateways) = connect(PathBuf::new(), echo);
+        let (requests, body) = mpsc::channel(3);
+        for request in [vec![0; upload::REQUEST_BYTES_MAX], b"full".to_vec(), vec![1]] {
+            requests.send(request).await.unwrap();
+        }
+        drop(requests);
+        let response = ApiClient::Ssh(channel).send_upload(body).await;
+        assert!(matches!(response, Ok(UploadResponse::DiskFull(_))), "{response:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn call_says_why_its_gateway_has_ended_and_the_next_one_launches_another() {
         let (channel, mut gateways) = connect(PathBuf::new(), echo);
         let kill = async {
             // This call overtakes the one that hangs.
-            assert_eq!(channel.call_root::<u8>("echo", 1).await.unwrap(), 1);
+            assert_eq!(channel.call_root::<u8>("echo", 1, &Printed::default()).await.unwrap(), 1);
             gateways.recv().await.unwrap().abort();
         };
-        let (cut_off, ()) = tokio::join!(channel.call_root::<()>("hang", ()), kill);
+        let console = Printed::default();
+        let (cut_off, ()) = tokio::join!(channel.call_root::<()>("hang", (), &console), kill);
         assert_eq!(cut_off.unwrap_err().message, "web1: cut off");
-        assert_eq!(channel.call_root::<u8>("echo", 2).await.unwrap(), 2);
+        assert_eq!(channel.call_root::<u8>("echo", 2, &Printed::default()).await.unwrap(), 2);
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread")]
     async fn root_call_runs_to_its_end_without_the_laptop() {
         let state = Arc::new((Notify::new(), Notify::new(), AtomicUsize::new(0)));
         let shared = Arc::clone(&state);
-        let (channel, mut gateways) = connect(PathBuf::new(), move |_, _| {
+        let (channel, mut gateways) = connect(PathBuf::new(), move |_, _, caller: Caller| {
             let state = Arc::clone(&shared);
             Box::pin(async move {
                 let (has_begun, may_end, ended) = &*state;
                 has_begun.notify_one();
+                caller.gone().await;
                 may_end.notified().await;
                 ended.fetch_add(1, Ordering::Relaxed);
-                Ok(Vec::new())
+                Ok(Value::Null)
             })
         });
         let (has_begun, may_end, ended) = &*state;
+        let console = Printed::default();
         tokio::select! {
-            result = channel.call_root::<()>("install", ()) => panic!("{result:?}"),
+            result = channel.call_root::<()>("install", (), &console) => panic!("{result:?}"),
             () = has_begun.notified() => {}
         }
         drop(channel);

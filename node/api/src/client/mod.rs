@@ -1,6 +1,7 @@
 //! API client. It talks to the local daemon over a Unix socket, to another daemon over `ssh`, or
 //! with a key to a remote server.
 
+pub mod caller;
 pub mod gateway;
 pub mod remote;
 pub mod ssh;
@@ -78,7 +79,20 @@ impl ApiClient {
         input: &I,
     ) -> Result<A, CommandError> {
         let (path, body) = encode(&route.method, path, input)?;
-        self.exchange(&route.method, path, body, route.is_idempotent()).await?.decode(route.decode)
+        let response = self.exchange(&route.method, path, body, route.is_idempotent()).await?;
+        response.decode(route.decode).map_err(|failed| match self {
+            Self::Ssh(channel) => channel.on_host(failed),
+            Self::Local(_) | Self::Remote(_) => failed,
+        })
+    }
+
+    /// Sends a request once, and returns the response before its body has arrived.
+    async fn open(&self, request: Request<Body>) -> Result<Response<Incoming>, CommandError> {
+        match self {
+            Self::Local(socket) => send(socket, request).await,
+            Self::Ssh(channel) => Ok(channel.send(request, None).await?.0),
+            Self::Remote(_) => Err(CommandError::refused("a key cannot follow events")),
+        }
     }
 
     /// Sends a request. The future is boxed so that each calling crate does not compile its own
@@ -95,9 +109,7 @@ impl ApiClient {
             let socket = match self {
                 Self::Local(socket) => socket,
                 Self::Remote(server) => return server.send_with_timeout(request()?).await,
-                Self::Ssh(channel) => {
-                    return channel.exchange(method, &path, body, is_idempotent).await;
-                }
+                Self::Ssh(channel) => return channel.exchange(request()?, is_idempotent).await,
             };
             let mut retries = 1..if is_idempotent { ATTEMPTS_MAX } else { 1 };
             loop {
@@ -124,12 +136,9 @@ impl ApiClient {
 
     /// Subscribes to events. The response is an endless stream of server-sent events.
     pub async fn event_stream(&self, query: &EventsQuery) -> Result<Incoming, CommandError> {
-        let Self::Local(socket) = self else {
-            return Err(CommandError::refused("run this command on a server"));
-        };
         let ApiRoute { method, path, .. } = routes::event_stream();
         let (target, body) = encode(&method, path, query)?;
-        let response = send(socket, build_request(method, &target, body)?).await?;
+        let response = self.open(build_request(method, &target, body)?).await?;
         let status = response.status();
         status
             .is_success()

@@ -8,10 +8,19 @@ use tokio::sync::mpsc;
 
 use super::{ApiClient, read_response, send};
 use crate::exit::{CommandError, Exit};
-use crate::routes::{ApiRoute, StreamedBody};
-use crate::upload::UploadError;
+use crate::routes::{self, ApiRoute, StreamedBody};
+use crate::upload::{UploadError, UploadResponse, with_length};
 
 impl ApiClient {
+    /// Sends the requests of an upload until the channel closes.
+    pub async fn send_upload(
+        &self,
+        requests: mpsc::Receiver<Vec<u8>>,
+    ) -> Result<UploadResponse, UploadError> {
+        self.send_stream(routes::upload(), routes::upload().path, requests, |it| with_length(&it))
+            .await
+    }
+
     /// Sends the messages of `body` until the channel closes, each as `encode` returns it. `path` is
     /// the route's path with its parameters filled in.
     pub async fn send_stream<A>(
@@ -34,7 +43,7 @@ impl ApiClient {
                 async { read_response(send(socket, request).await?).await }.await
             }
             Self::Remote(server) => server.send(request).await,
-            Self::Ssh(_) => Err(CommandError::refused("run this command on a server"))?,
+            Self::Ssh(channel) => channel.exchange(request, false).await,
         };
         let response = response.map_err(UploadError::Interrupted)?;
         response.decode(route.decode).map_err(|error| match (response.status, error.exit) {
@@ -44,6 +53,6 @@ impl ApiClient {
     }
 }
 
-fn receive_all(mut channel: mpsc::Receiver<Vec<u8>>) -> impl Stream<Item = Vec<u8>> {
+pub(super) fn receive_all<T>(mut channel: mpsc::Receiver<T>) -> impl Stream<Item = T> {
     futures::stream::poll_fn(move |context| channel.poll_recv(context))
 }

@@ -22,6 +22,10 @@ pub trait Console: Send + Sync {
     /// Returns a progress bar, which vanishes when it is dropped; `None` if nobody would see it.
     fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>>;
 
+    fn has_progress_bar(&self) -> bool {
+        self.progress_bar().is_some()
+    }
+
     fn rollout_reporter(&self) -> Box<dyn RolloutReporter>;
 
     /// Counts the time from now on toward `phase`.
@@ -40,4 +44,12 @@ pub trait RolloutReporter: Send {
 
     /// Prints the result.
     fn finish(&mut self, view: &RolloutView);
+}
+
+pub struct SilentReporter;
+
+impl RolloutReporter for SilentReporter {
+    fn update(&mut self, _: &RolloutView) {}
+
+    fn finish(&mut self, _: &RolloutView) {}
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::client::ApiClient;
 
-pub use console::{Console, ProgressIndicator, RolloutReporter};
+pub use console::{Console, ProgressIndicator, RolloutReporter, SilentReporter};
 pub use progress::ProgressTimer;
 
 /// What an operation needs from the command that started it. Cheap to clone.

@@ -127,7 +127,7 @@ pub(crate) async fn deploy_from_outside(
     accepted
 }
 
-fn canceled_error() -> CommandError {
+pub fn canceled_error() -> CommandError {
     CommandError::error("the deployment was canceled. A rollout that has begun goes on")
 }
 

@@ -17,8 +17,8 @@ use baton_upload::UploadReceiver;
 use super::{JobDeployment, canceled_error, delegation};
 use crate::commands::SelectedRelease;
 use crate::release::{self, ReleaseMaker};
-use crate::wait::SilentReporter;
 use crate::{DeployOptions, build, roll_out};
+use baton_api::context::SilentReporter;
 
 /// Lifetime of a job for a remote key, regardless of `build.timeout`.
 const REMOTE_JOB_HOURS_MAX: u64 = 3;

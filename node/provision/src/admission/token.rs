@@ -19,7 +19,7 @@ use baton_api::shell::suggest;
 use baton_api::wall_clock::unix_time;
 use baton_host::keys::{self, KeyFile, MeshFile};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct JoinTokenOptions {
     /// How many machines may join with the token.
     pub uses: u32,

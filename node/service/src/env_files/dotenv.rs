@@ -13,7 +13,7 @@ use super::parser::{parse_entries, without_export};
 const BLANKS: [char; 2] = [' ', '\t'];
 
 /// Content of a file. Its errors and warnings give line numbers, but never values.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ParsedVariables {
     pub values: BTreeMap<String, String>,
     /// Warnings about lines that may not mean what their author intended.

@@ -14,11 +14,11 @@ use super::{Body, NodeExtractor, Reply, inspect, parse_param};
 use crate::driver::NodeHandle;
 use crate::monitor::build_inputs;
 use crate::monitor::query::NodeQuery;
-use crate::server::request_stream::RequestStream;
 use baton_api::build_job::{BuildMessage, BuilderView};
 use baton_api::error::ApiError;
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
+use baton_api::request_stream::RequestStream;
 use baton_api::upload::UploadResponse;
 use baton_service::systemd;
 

@@ -18,7 +18,7 @@ use baton_upload::cache::UploadCache;
 use super::routes::{ClientExtractor, KeyLimits, RemoteClient, authorize, check_service};
 use crate::driver::{NodeHandle, SeedError, SeedSpec, UploadedRelease};
 use crate::server::handlers::{NodeExtractor, Reply, inspect, releases};
-use crate::server::request_stream::RequestStream;
+use baton_api::request_stream::RequestStream;
 
 /// Handles a stream of upload requests.
 pub(super) async fn receive(

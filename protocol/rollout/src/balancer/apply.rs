@@ -23,7 +23,7 @@ impl Group {
         self.document.has_balancer_site()
     }
 
-    /// Returns whether each server runs its own nginx, behind a balancer that baton does not steer.
+    /// Returns whether each server runs its own balancer, behind one that baton does not steer.
     pub fn has_external_balancer(&self) -> bool {
         self.document.has_external_balancer()
     }

@@ -186,7 +186,11 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
                 person: "ann".to_owned(),
             })),
         ),
-        ("Settings", baton_base::codec::encode(&mesh.cluster.groups()[&group].settings)),
+        ("Settings", {
+            let mut group = mesh.cluster.groups()[&group].clone();
+            group.settings.definition_v7 = Some((&group.document).into());
+            baton_base::codec::encode(&group.settings)
+        }),
     ];
     assert!(values.iter().all(|(_, frame)| baton_base::level::Level::for_frame(frame).0 == 6));
     crate::golden::assert_matches(
@@ -279,4 +283,29 @@ fn only_server_can_revoke_its_consent_to_downtime() {
             Ok(())
         );
     }
+}
+
+#[test]
+fn service_changes_with_the_document_or_not_at_all() {
+    let mut mesh = TestCluster::new(3, "1");
+    let name = mesh.group.clone();
+    let change = || baton_document::stored_v7::PolicyChange {
+        service: "chat".parse().ok(),
+        jobs: Some(false),
+        ..Default::default()
+    };
+    let before = mesh.cluster.groups()[&name].clone();
+    assert!(mesh.submit(1, mesh.policy_command(&name, change())).outcome.is_err());
+    assert_eq!(mesh.cluster.groups()[&name], before, "a rollout is under way");
+}
+
+#[test]
+fn change_that_nobody_has_previewed_moves_no_port_in_use() {
+    let mesh = TestCluster::with_shop();
+    let mut document = read(SHOP);
+    document.persist.insert("uploads".to_owned());
+    assert_eq!(mesh.cluster.check_unconfirmed(&document), Ok(()));
+    document.port = Some(9000);
+    let refusal = mesh.cluster.check_unconfirmed(&document).unwrap_err().to_string();
+    assert!(refusal.contains("baton group set web --port"), "{refusal}");
 }

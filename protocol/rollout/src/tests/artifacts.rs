@@ -15,6 +15,8 @@ use baton_base::id::{GroupName, Incarnation, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
 use baton_document::activation::Activation;
+use baton_document::policy::{Policy, ZonePolicy};
+use baton_document::stored::StoredDocument;
 use baton_document::stored_v7::GroupDefinition;
 use baton_problem::fix::{Fix, explain};
 use baton_release::header::{Header, SourceKind};
@@ -44,8 +46,11 @@ impl TestCluster {
     /// Returns the forms that level 8 has for artifacts.
     pub(crate) fn retention_encodings() -> [(&'static str, Vec<u8>); 6] {
         let release = ReleaseId([1; 32]);
+        #[derive(serde::Serialize)]
+        struct StoredPolicy(#[serde(with = "baton_document::stored_v7::policy")] StoredDocument);
         let policy =
-            baton_document::policy::Policy { keep_releases: Some(3), ..Default::default() };
+            Policy { keep_releases: Some(3), zones: ZonePolicy::Ignore, ..Policy::default() };
+        let policy = StoredPolicy(StoredDocument::default().with_policy(policy));
         [
             ("RemoveRelease", codec::encode(&remove(release))),
             (

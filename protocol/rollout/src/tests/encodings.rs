@@ -237,8 +237,11 @@ fn command_encodings_match_golden_file() {
     let takeover = SignedTakeover::issue(&root, &takeover);
     mesh.submit_ok(1, ClusterCommand::TakeOver { takeover, person: "ann".into() });
     assert!(!mesh.cluster.members().contains_key(&self::node(3)));
-    let mut values: Vec<_> =
-        mesh.commands.iter().map(|(name, bytes)| (name.as_str(), bytes.clone())).collect();
+    let mut values: Vec<_> = mesh
+        .commands
+        .iter()
+        .map(|(name, bytes)| (name.trim_end_matches("V7"), bytes.clone()))
+        .collect();
     values[0].1 = found(Level::LOWEST);
     let author =
         CommandAuthor { mesh: MeshId(root.public()), key: &key(1), operator: Some(&signer) };

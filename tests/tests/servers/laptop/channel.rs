@@ -60,11 +60,14 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
 
     web1.put_file("/usr/local/bin/baton", OLDER_BATON);
     web1.output("chmod +x /usr/local/bin/baton");
-    // Whether such a link is followed depends on the group, so the laptop must ask.
     run_as_user(laptop, "mkdir ~/linked && ln -s ~/model/weights ~/linked", 0);
-    for line in ["baton group remove web --yes", "baton deploy ~/linked -g web"] {
+    for line in ["baton status", "baton deploy ~/linked -g web"] {
         let refusal = run_as_user(laptop, line, 2);
         assert_contains_all(&refusal, &["dev@web1: its baton is older", "baton upgrade"]);
     }
-    run_as_user(laptop, "baton status", 0);
+    run_as_user(laptop, "baton --ssh web1 config reload", 0);
+
+    // A laptop with 0.7.0 would have the server read its own file of that name.
+    let refusal = web1.output("BATON_RELAYED= /usr/bin/baton env import .env 2>&1; echo exit $?");
+    assert_contains_all(&refusal, &["your machine has an older one", "exit 2"]);
 }

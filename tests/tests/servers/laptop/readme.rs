@@ -142,6 +142,65 @@ fn archive_binary_runs_the_demo_and_the_five_setup_commands() {
     }
 }
 
+/// Runs the shell command in its standard input at a terminal, types the password of `sudo` each
+/// time, and agrees to each question.
+const TERMINAL: &str = r#"
+import os, pty, re, signal, sys, time
+signal.alarm(600)
+line = sys.stdin.read()
+child, terminal = pty.fork()
+if child == 0:
+    os.execvp("bash", ["bash", "-c", line])
+seen = b""
+try:
+    while data := os.read(terminal, 4096):
+        sys.stdout.buffer.write(data)
+        seen += data
+        if prompt := re.search(rb"(assword for [^\n]*: |\[y/n\] )$", seen, re.I):
+            seen = b""
+            time.sleep(0.5)
+            os.write(terminal, b"y\n" if prompt[1].startswith(b"[") else b"open sesame\n")
+except OSError:
+    pass
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"#;
+
+#[test]
+fn commands_work_through_a_jump_host_and_with_a_password_for_sudo() {
+    let Some(lab) = Lab::start(["web1", "web2", "web3", "lb1", "jump", LAPTOP]) else { return };
+    let laptop = lab.set_up_laptop(&debian_package());
+    laptop.put_file("/home/ann/.ssh/config", "Host web? lb1\n  ProxyJump dev@jump\n");
+    for server in &lab.servers()[..4] {
+        server.output(
+            "echo 'dev:open sesame' | chpasswd && sed -i 's/NOPASSWD: //' /etc/sudoers.d/dev",
+        );
+        server.output("echo AllowUsers dev@$(getent hosts jump | cut -d ' ' -f 1) >/etc/ssh/sshd_config.d/jump.conf && systemctl restart ssh");
+    }
+    laptop.put_file("/tmp/terminal.py", TERMINAL);
+    put_django(&lab);
+    lab.start_authority(90 * 24 * 3600);
+    lab.point_domain("shop.example", &["lb1"]);
+    let at_terminal = |step: &GuideStep<'_>| {
+        let output =
+            step.run_wrapped(&lab, "python3 /tmp/terminal.py <<'END'\n{}\nEND").assert_code(0);
+        assert!(!output.stdout.contains("sesame"), "{}", output.stdout);
+        output.stdout
+    };
+    for step in steps(README, "Set it up") {
+        laptop.run_as_user("sed -i '/^python = /d' baton.toml");
+        at_terminal(&step);
+    }
+    laptop.wait_for("curl -sfL shop.example | grep -x 'hello there'");
+
+    let [deploy, roll_back, add, _] = exact_steps(README, "Every day");
+    laptop.put_in_project("shop/urls.py", &urls("'second'", GREETING));
+    assert_contains_all(&at_terminal(&deploy), &["done: 2 of 2"]);
+    assert_eq!(laptop.output("curl -sf https://shop.example"), "second");
+    at_terminal(&roll_back);
+    assert_contains_all(&at_terminal(&add), &["web3 runs", "lb1 sends to it"]);
+    assert_eq!(laptop.output("curl -sf https://shop.example"), "hello there");
+}
+
 #[test]
 fn five_commands_deploy_a_django_project_and_a_bad_release_rolls_back() {
     let Some(lab) = Lab::start(["web1", "web2", "web3", "lb1", LAPTOP]) else { return };

@@ -1,58 +1,55 @@
 //! Hidden commands that a laptop runs on a server over ssh.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::os::fd::AsFd as _;
-use std::time::Duration;
+use std::sync::OnceLock;
 
-use baton_api::client::gateway;
+use baton_api::client::caller::Caller;
+use baton_api::client::gateway::{self, RootCall, RootServices};
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::upload::UploadResponse;
 use baton_provision::provisioning::{ProvisionRequest, plan};
-use baton_upload::{UploadReceiver, pipe};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use baton_upload::UploadReceiver;
 use rustix::stdio::{dup2_stdin, dup2_stdout};
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;
-use crate::provision::root;
+use crate::options::root_calls::RootCalls;
 use crate::terminal::output::print_line;
 
-/// An upload that sends nothing for this long has failed. `sshd` may take hours to notice a lost
-/// connection.
-const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+struct LocalServices {
+    globals: GlobalOptions,
+    calls: &'static [RootCalls],
+    /// Opened by the first upload, because that creates its cache.
+    receiver: OnceLock<Result<UploadReceiver, CommandError>>,
+}
 
-/// A reader that fails when no data arrives for `UPLOAD_IDLE_TIMEOUT`.
-struct TimeoutReader(File);
-
-impl Read for TimeoutReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match poll(
-            &mut [PollFd::new(&self.0, PollFlags::IN)],
-            Timespec::try_from(UPLOAD_IDLE_TIMEOUT).ok().as_ref(),
-        )? {
-            0 => Err(io::ErrorKind::TimedOut.into()),
-            _ => self.0.read(buffer),
+impl RootServices for LocalServices {
+    fn call(&self, name: String, arguments: &[u8], caller: Caller) -> RootCall {
+        let mut globals = self.globals.clone();
+        globals.caller = Some(caller);
+        match self.calls.iter().copied().flatten().find(|(known, _)| *known == name) {
+            Some((_, call)) => call(globals, arguments.to_vec()),
+            None => Box::pin(async move {
+                Err(CommandError::refused(format!("this baton has no call {name}")))
+            }),
         }
+    }
+
+    fn receive(&self, request: &[u8]) -> Result<UploadResponse, CommandError> {
+        let receiver =
+            self.receiver.get_or_init(|| UploadReceiver::for_admins(&self.globals.data_dir));
+        receiver.as_ref().map_err(Clone::clone)?.handle(&UploadReceiver::decode_request(request)?)
     }
 }
 
-/// `baton receive`: takes an upload from standard input.
-pub fn receive(globals: &GlobalOptions) -> CommandResult {
-    let receiver = UploadReceiver::for_admins(&globals.data_dir)?;
-    let input = io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?;
-    let input = BufReader::new(TimeoutReader(input.into()));
-    tokio::task::block_in_place(|| pipe::serve(&receiver, input, io::stdout())).map(|()| Exit::Done)
-}
-
-/// `baton api-stdio`: serves the API and root calls on standard input and output.
-pub async fn api_stdio(globals: &GlobalOptions) -> CommandResult {
+/// `baton api-stdio`: serves the API, uploads and root calls on standard input and output.
+pub async fn run(globals: &GlobalOptions, calls: &'static [RootCalls]) -> CommandResult {
     let (input, output) = take_stdio().map_err(CommandError::error)?;
     let stream = tokio::io::join(tokio::fs::File::from(input), tokio::fs::File::from(output));
-    let (socket, globals) = (globals.socket_path(), globals.clone());
-    let call_root = move |name, arguments| -> gateway::RootCall {
-        Box::pin(root::dispatch(globals.clone(), name, Vec::from(arguments)))
-    };
-    gateway::serve(stream, socket, call_root).await.map(|()| Exit::Done)
+    let services = LocalServices { globals: globals.clone(), calls, receiver: OnceLock::new() };
+    gateway::serve(stream, globals.socket_path(), services).await.map(|()| Exit::Done)
 }
 
 /// Returns standard input and output, and leaves `/dev/null` in their place. A program that a root

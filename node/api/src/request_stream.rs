@@ -6,8 +6,8 @@ use axum::body::{Body, BodyDataStream, Bytes};
 use futures::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 
-use baton_api::error::ApiError;
-use baton_api::upload::UploadResponse;
+use crate::error::ApiError;
+use crate::upload::UploadResponse;
 
 /// An upload must deliver at least [`PROGRESS_BYTES`] in this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const PROGRESS_BYTES: usize = 64 * 1024;
 /// would discard the response that says what has failed.
 const DISCARDED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-pub(super) struct RequestStream {
+pub struct RequestStream {
     parts: BodyDataStream,
     /// Bytes that have arrived and are not part of a returned message yet.
     buffer: Vec<u8>,
@@ -28,7 +28,7 @@ pub(super) struct RequestStream {
 }
 
 impl RequestStream {
-    pub(super) fn new(body: Body) -> Self {
+    pub fn new(body: Body) -> Self {
         Self {
             parts: body.into_data_stream(),
             buffer: Vec::new(),
@@ -38,7 +38,7 @@ impl RequestStream {
 
     /// Returns the next bytes, or `None` at the end. Only the wait for them counts against the
     /// client, and not the time that this server takes between two calls.
-    pub(super) async fn next_part(&mut self) -> Result<Option<Bytes>, ApiError> {
+    async fn next_part(&mut self) -> Result<Option<Bytes>, ApiError> {
         let (bytes_due, deadline) = (self.progress_due.0, Instant::now() + self.progress_due.1);
         let part = timeout_at(deadline, self.parts.next()).await;
         let part = part.map_err(|_| ApiError::busy("the upload is too slow, or has stopped"))?;
@@ -76,7 +76,7 @@ impl RequestStream {
 
     /// Passes each message to `handle` for as long as the result is `Stored`. Returns the last
     /// result.
-    pub(super) async fn handle_messages<F: Future<Output = Result<UploadResponse, ApiError>>>(
+    pub async fn handle_messages<F: Future<Output = Result<UploadResponse, ApiError>>>(
         mut self,
         bytes_max: usize,
         handle: impl Fn(Vec<u8>) -> F,
