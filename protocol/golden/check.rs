@@ -19,7 +19,7 @@ pub(crate) fn assert_matches(file: &str, golden: &str, values: &[(&str, Vec<u8>)
     assert!(
         actual == golden,
         "the format has changed. Nodes of two versions talk to each other, and read each other's \
-         disks: mark what is new as docs/reference/formats.md says. Lines may only be added to \
+         disks: mark what is new as FORMATS.md says. Lines may only be added to \
          protocol/golden/{file}. It would become:\n{actual}"
     );
 }

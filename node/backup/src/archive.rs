@@ -1,5 +1,5 @@
 //! Reads and writes the backup archive of a mesh: a tar file with `index.json`, `state` and
-//! `releases/ID.release`. See `docs/reference/formats.md`.
+//! `releases/ID.release`. See `FORMATS.md`.
 
 use std::collections::BTreeMap;
 use std::fs::File;

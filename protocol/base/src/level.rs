@@ -2,7 +2,7 @@
 //! log.
 //!
 //! A daemon reads the formats of all levels, but has the rules of only two: its own, and those of
-//! the release before it. A mesh uses one level at a time. See `docs/reference/formats.md`.
+//! the release before it. A mesh uses one level at a time. See `FORMATS.md`.
 
 use serde::{Deserialize, Serialize};
 
