@@ -2,6 +2,7 @@
 
 mod help;
 mod location;
+mod summary;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -182,7 +183,11 @@ pub fn run() -> ExitCode {
     if let Err(failed) = relay::reject_outdated_laptop() {
         return report_failure(failed);
     }
-    let matches = help::with_short_help(Cli::command()).get_matches();
+    let mut parser = help::with_short_help(Cli::command());
+    if std::env::args_os().any(|arg| arg == "-h") {
+        parser = summary::with_summaries(parser);
+    }
+    let matches = parser.get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -268,7 +273,7 @@ async fn run_on_server(
 ) -> Result<ExitCode, CommandError> {
     let relay = RelayedCommand::from_command_line()?.with_input(stdin);
     let server = match command {
-        Command::Recover(_) => laptop.connect()?,
+        Command::Recover(_) => laptop.connect(crate::ssh::Purpose::Scripts)?,
         _ => laptop.connect_explicit()?,
     };
     let status = relay.status(&server).await?;

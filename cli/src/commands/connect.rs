@@ -12,7 +12,7 @@ use crate::terminal::output::{eprint_line, print_done};
 
 /// Let the commands in this directory, and below it, work on the mesh of these servers.
 ///
-/// They then run over ssh, with your own keys and sudo, on the first of the servers that answers. `baton init` on a laptop does the same.
+/// They log in over ssh, with your own keys and sudo, to the first of the servers that answers. `baton init` on a laptop does the same.
 /// Without a server, shows the current ones.
 ///
 /// Example:  baton connect dev@web1,dev@web2

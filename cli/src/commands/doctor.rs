@@ -13,14 +13,15 @@ use crate::terminal::output::show;
 use baton_api::shell;
 
 root_calls! {
-    fn diagnose(globals) -> DoctorReport {
-        baton_node::monitor::rules::diagnose(&globals.client_context(), shell::context()).await
+    fn diagnose(globals, server: Option<String>) -> DoctorReport {
+        baton_node::monitor::rules::diagnose(&globals.client_context(), shell::context(), server.as_deref()).await
     }
 }
 
 /// Checks this server, and with the help of the others the whole mesh.
 pub async fn run(globals: &GlobalOptions) -> CommandResult {
-    let mut report = diagnose(globals).await?;
+    let server = globals.server.is_some().then(|| globals.server_name().to_owned());
+    let mut report = diagnose(globals, server).await?;
     if globals.laptop.is_some() {
         check_sites(&mut report).await;
     }

@@ -76,7 +76,10 @@ async fn follow(
         while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = buffer.drain(..=end).collect();
             if line.starts_with(b"event: gap") {
-                eprint_line("warning: this server no longer has some of the events");
+                eprint_line(&format!(
+                    "warning: {} no longer has some of the events",
+                    globals.server_name()
+                ));
             }
             let data = line.strip_prefix(b"data:").unwrap_or_default();
             let Ok(event) = serde_json::from_slice::<NumberedEvent>(data) else { continue };

@@ -55,7 +55,8 @@ async fn current_level(globals: &GlobalOptions) -> Result<LevelView, CommandErro
     let level = globals.client().status().await?.level;
     level.ok_or_else(|| {
         CommandError::refused(format!(
-            "the daemon of this server is older than this command: {}",
+            "the daemon of {} is older than this command: {}",
+            globals.server_name(),
             suggest(Fix::upgrade())
         ))
     })

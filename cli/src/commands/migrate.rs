@@ -15,7 +15,7 @@ use crate::options::global::GlobalOptions;
 use crate::options::node_config::load_config;
 use crate::terminal::output::print_done;
 
-/// Convert data below level 7, which the daemon has asked for.
+/// Convert the data of an older baton, if the daemon has asked for that.
 ///
 /// Run it once on each server, beginning with the founder, while the daemon is stopped. Everything that the mesh has stored is
 /// carried over, and the old files stay. The mesh goes on once the founder and a majority of the voters are migrated.

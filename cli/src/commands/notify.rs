@@ -25,8 +25,9 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let results = globals.client().try_notifications(&request).await?;
     if results.is_empty() {
         return Err(CommandError::refused(format!(
-            "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
+            "{} has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
              example node.toml), then: {}",
+            globals.server_name(),
             suggest(Fix::reload_config())
         )));
     }

@@ -103,7 +103,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
 /// Logs in to a server of the group. Prefers the server that the laptop normally relays its
 /// commands to.
 async fn connect_to_group(laptop: &Laptop, group: GroupOption) -> Result<SshSession, CommandError> {
-    let entry_server = laptop.connect()?;
+    let entry_server = laptop.connect(crate::ssh::Purpose::Api)?;
     let client = entry_server.client();
     let (status, mut nodes) = tokio::try_join!(client.status(), client.nodes())?;
     let group = group.select_deployed(&status.groups)?;

@@ -22,7 +22,7 @@ use baton_source::definition::service_of;
 use projects::Project;
 
 use crate::ssh::login::Login;
-use crate::ssh::{SshSession, block_on};
+use crate::ssh::{Purpose, SshSession, block_on};
 use crate::terminal::output::eprint_line;
 
 /// Maximum number of logins that are passed to a relayed command. They are part of its command
@@ -106,15 +106,16 @@ impl Laptop {
 
     /// Connects to the first reachable server whose daemon is running. If no daemon runs, returns
     /// the first reachable server, where the command can explain why.
-    pub fn connect(&self) -> Result<SshSession, CommandError> {
-        let server = self.entry_server.get().cloned().map_or_else(|| self.choose_server(), Ok)?;
+    pub fn connect(&self, purpose: Purpose) -> Result<SshSession, CommandError> {
+        let server =
+            self.entry_server.get().cloned().map_or_else(|| self.choose_server(purpose), Ok)?;
         Ok(self.entry_server.get_or_init(|| server).clone())
     }
 
-    fn choose_server(&self) -> Result<SshSession, CommandError> {
+    fn choose_server(&self, purpose: Purpose) -> Result<SshSession, CommandError> {
         let (mut server_without_daemon, mut failures) = (None, Vec::new());
         for login in &self.project.entries {
-            match SshSession::open(login.clone()) {
+            match SshSession::open_for(login.clone(), purpose) {
                 Ok(server) if server.is_daemon_stopped => {
                     failures.push(CommandError::error(format!(
                         "{}: baton does not run there",

@@ -116,7 +116,11 @@ impl Project {
     }
 
     pub fn describe(&self, directory: &Path) -> String {
-        format!("commands in {} run on {}", directory.display(), self.hosts().join(", or else "))
+        format!(
+            "commands in {} work through {}",
+            directory.display(),
+            self.hosts().join(", or else ")
+        )
     }
 }
 

@@ -90,7 +90,7 @@ impl GlobalOptions {
     /// On a laptop, returns these options for work on the first server that responds.
     pub fn connect(&self) -> Result<Self, CommandError> {
         let Some(laptop) = &self.laptop else { return Ok(self.clone()) };
-        let server = laptop.connect()?;
+        let server = laptop.connect(crate::ssh::Purpose::Api)?;
         server.user().into_iter().for_each(set_login_name);
         Ok(self.on(&server))
     }
@@ -120,6 +120,11 @@ impl GlobalOptions {
             (Err(_), Some(server)) => call(self.on(&SshSession::open(server.login.clone())?)).await,
             (result, _) => result,
         }
+    }
+
+    /// Returns how a message names the server on which the command works.
+    pub fn server_name(&self) -> &str {
+        self.server.as_ref().map_or("this server", |server| crate::ssh::without_user(&server.host))
     }
 
     /// Returns a client for the node on which the command works.

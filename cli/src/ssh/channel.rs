@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_api::client::ApiClient;
 use baton_api::client::ssh::{GatewayProcess, SshChannel};
@@ -21,10 +21,20 @@ const OPEN_FILES_MIN: u64 = 10_240;
 
 impl SshSession {
     pub fn channel(&self) -> Arc<SshChannel> {
+        self.channel_with(None)
+    }
+
+    /// `running` is a gateway that serves the first calls.
+    pub(super) fn channel_with(&self, running: Option<GatewayProcess>) -> Arc<SshChannel> {
         Arc::clone(self.channel.get_or_init(|| {
             // The channel must not own itself.
-            let server = Self { channel: Arc::default(), ..self.clone() };
-            Arc::new(SshChannel::new(self.host.clone(), move || server.launch_gateway()))
+            let (server, running) =
+                (Self { channel: Arc::default(), ..self.clone() }, Mutex::new(running));
+            let launch = move || {
+                let running = running.lock().unwrap_or_else(PoisonError::into_inner).take();
+                running.map_or_else(|| server.launch_gateway(), Ok)
+            };
+            Arc::new(SshChannel::new(self.host.clone(), launch))
         }))
     }
 
@@ -32,14 +42,15 @@ impl SshSession {
         ApiClient::Ssh(self.channel())
     }
 
-    fn launch_gateway(&self) -> Result<GatewayProcess, CommandError> {
+    pub(super) fn launch_gateway(&self) -> Result<GatewayProcess, CommandError> {
         raise_open_files_limit().map_err(CommandError::error)?;
         let pipe = || io::pipe().map_err(CommandError::error);
         let ((requests, input), (output, mut responses)) = (pipe()?, pipe()?);
         let requests = Input::File(OwnedFd::from(requests).into());
         let script =
             format!("exec {}", super::shell::baton_command(&["api-stdio".into(), "-ojson".into()]));
-        let (child, server) = (self.start(&script, requests)?, self.clone());
+        let (child, server) =
+            (self.start(&script, requests)?, Self { channel: Arc::default(), ..self.clone() });
         let (sender, exit) = oneshot::channel();
         // Not in the runtime's pool, which has a limit, because this lasts as long as the command.
         std::thread::spawn(move || {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use baton_api::exit::CommandError;
 use baton_api::wait::{block_until, require};
 use baton_files::access::{self, FileAccess};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -25,6 +26,8 @@ const NOISE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// When a connection is lost, the master process exits at most this long after a command's `ssh`.
 const MASTER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+const SOCKET_POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 
 /// The `ssh` process that holds the connection. Its input is a pipe from this process, so it exits
 /// when this process does.
@@ -41,14 +44,19 @@ pub fn can_prompt() -> bool {
 }
 
 impl SshMaster {
-    /// Logs in, and blocks until that is done. The user's ssh configuration decides about unknown
-    /// host keys.
-    pub fn open(login: &Login, config: &SshConfig) -> Result<(Self, LoginProbe), CommandError> {
-        let spawn_error = |error: io::Error| {
-            CommandError::error(format!("{}: ssh cannot be run: {error}", login.host))
+    /// Blocks until further sessions can start, or the login has ended in another way.
+    pub fn await_login(&self) {
+        let master = self.master.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(output) = &master.stdout else { return };
+        let has_output = || {
+            poll(&mut [PollFd::new(output, PollFlags::IN)], Some(&SOCKET_POLL_INTERVAL)) != Ok(0)
         };
-        let mut connection = Self::start(login, config).map_err(spawn_error)?;
-        let master = connection.master.get_mut().unwrap_or_else(PoisonError::into_inner);
+        while !self.directory.path().join("socket").exists() && !has_output() {}
+    }
+
+    /// Blocks until the login has reported how it becomes root.
+    pub fn read_probe(&self, login: &Login) -> Result<LoginProbe, CommandError> {
+        let mut master = self.master.lock().unwrap_or_else(PoisonError::into_inner);
         let mut output = master
             .stdout
             .as_mut()
@@ -57,23 +65,22 @@ impl SshMaster {
         if let Some(probe) =
             output.find_map(|line| LoginProbe::parse_line(&String::from_utf8_lossy(&line.ok()?)))
         {
-            drop(output);
-            return Ok((connection, probe));
+            return Ok(probe);
         }
         drop(output);
         drop(master.stdout.take());
-        let code = master.wait().map_err(spawn_error)?.code();
-        let errors =
-            fs::read_to_string(connection.directory.path().join("errors")).unwrap_or_default();
+        let code = master.wait().map_err(CommandError::error)?.code();
+        let errors = fs::read_to_string(self.directory.path().join("errors")).unwrap_or_default();
         match code {
             Some(CONNECTION_FAILED_CODE) => {
                 Err(CommandError::error(login.explain_failure(&errors)))
             }
-            _ => Ok((connection, LoginProbe::from_stderr(&errors))),
+            _ => Ok(LoginProbe::from_stderr(&errors)),
         }
     }
 
-    fn start(login: &Login, config: &SshConfig) -> io::Result<Self> {
+    /// Begins to log in. The user's ssh configuration decides about unknown host keys.
+    pub fn start(login: &Login, config: &SshConfig) -> io::Result<Self> {
         // Not in `TMPDIR`, because a socket's path is limited to about 100 bytes.
         let directory = access::temporary_directory("/tmp", "baton-ssh-")?;
         let owner = sudo_user().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());

@@ -78,6 +78,14 @@ pub struct SshSession {
     pub is_daemon_stopped: bool,
 }
 
+/// What a login is first used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Scripts,
+    /// The gateway starts beside the probe of the login, which saves a round trip and its start.
+    Api,
+}
+
 /// Standard input of a remote command.
 pub enum Input<'a> {
     Empty,
@@ -112,19 +120,24 @@ impl ScriptOutput {
 }
 
 impl SshSession {
+    fn new(login: Login, config: Arc<SshConfig>, connection: Option<Arc<SshMaster>>) -> Self {
+        let (host, root) = (login.host.clone(), Arc::new(RootAccess::Unknown));
+        Self {
+            host,
+            login,
+            config,
+            root,
+            connection,
+            channel: Arc::default(),
+            is_daemon_stopped: false,
+        }
+    }
+
     /// Logs in once to check that commands can run as root. Never prompts, and keeps no connection
     /// open.
     pub fn connect_unattended(login: impl Into<Login>) -> Result<Self, CommandError> {
         let login = login.into();
-        let mut remote = Self {
-            host: login.host.clone(),
-            config: read_config(&login)?,
-            login,
-            root: Arc::new(RootAccess::AlreadyRoot),
-            connection: None,
-            channel: Arc::default(),
-            is_daemon_stopped: false,
-        };
+        let mut remote = Self::new(login.clone(), read_config(&login)?, None);
         let result = remote.run_to_completion(
             remote.ssh(sudo::LOGIN_PROBE_SCRIPT, "-T"),
             None,
@@ -142,6 +155,10 @@ impl SshSession {
     /// Opens one connection that all commands share, unless it is open already. On a terminal,
     /// `ssh` and `sudo` may prompt the user.
     pub fn open(login: Login) -> Result<Self, CommandError> {
+        Self::open_for(login, Purpose::Scripts)
+    }
+
+    pub fn open_for(login: Login, purpose: Purpose) -> Result<Self, CommandError> {
         let sessions = || SESSIONS.lock().unwrap_or_else(PoisonError::into_inner);
         let is_same = |it: &&Self| {
             it.login.destination == login.destination && it.login.options() == login.options()
@@ -150,16 +167,22 @@ impl SshSession {
             return Ok(open.clone());
         }
         let config = read_config(&login)?;
-        let (connection, probe) = tokio::task::block_in_place(|| SshMaster::open(&login, &config))?;
-        let session = Self {
-            host: login.host.clone(),
-            root: Arc::new(probe.root_access(&login, connection::can_prompt())?),
-            login,
-            config,
-            connection: Some(Arc::new(connection)),
-            channel: Arc::default(),
-            is_daemon_stopped: probe.is_daemon_stopped,
-        };
+        let master = SshMaster::start(&login, &config);
+        let master = Arc::new(master.map_err(|error| spawn_error(&login.host, &error))?);
+        let mut session = Self::new(login, config, Some(Arc::clone(&master)));
+        let (gateway, probe) = tokio::task::block_in_place(|| {
+            master.await_login();
+            let gateway = (purpose == Purpose::Api).then(|| session.launch_gateway());
+            (gateway, master.read_probe(&session.login))
+        });
+        let root = probe.and_then(|probe| {
+            session.is_daemon_stopped = probe.is_daemon_stopped;
+            probe.root_access(&session.login, connection::can_prompt())
+        });
+        session.root = Arc::new(root.inspect_err(|_| master.close())?);
+        if !matches!(*session.root, RootAccess::Password(_)) {
+            session.channel_with(gateway.transpose()?);
+        }
         sessions().push(session.clone());
         Ok(session)
     }
@@ -182,6 +205,10 @@ impl SshSession {
     }
 
     fn loss_error(&self) -> CommandError {
+        // Ctrl-C reaches `ssh`, too.
+        if crate::terminal::signals::was_interrupted() {
+            return CommandError::error("the command was interrupted");
+        }
         CommandError::error(format!(
             "the connection to {} was lost. A build or a rollout that has begun goes on. To \
              continue, repeat this command",
@@ -215,7 +242,7 @@ impl SshSession {
     pub fn start(&self, script: &str, input: Input<'_>) -> Result<Child, CommandError> {
         let mut ssh = self.as_root(script, false);
         ssh.stdout(Stdio::piped()).stderr(Stdio::piped());
-        start(ssh, self.sudo_password()?, input).map_err(|error| self.spawn_error(&error))
+        start(ssh, self.sudo_password()?, input).map_err(|error| spawn_error(&self.host, &error))
     }
 
     /// Like [`Self::start`], but attached to this process's terminal.
@@ -223,7 +250,7 @@ impl SshSession {
         self.as_root(script, true)
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| self.spawn_error(&error))
+            .map_err(|error| spawn_error(&self.host, &error))
     }
 
     /// Runs a shell script as root, and streams all its output to this process's standard error.
@@ -307,7 +334,7 @@ impl SshSession {
     ) -> Result<ScriptOutput, CommandError> {
         // Other tasks, such as the setup of other servers, keep running meanwhile.
         let output = tokio::task::block_in_place(|| capture_output(ssh, password, input))
-            .map_err(|error| self.spawn_error(&error))?;
+            .map_err(|error| spawn_error(&self.host, &error))?;
         let result = ScriptOutput::from_output(&output);
         self.check_connection(output.status)?;
         if output.status.code() == Some(CONNECTION_FAILED_CODE) {
@@ -315,10 +342,10 @@ impl SshSession {
         }
         Ok(result)
     }
+}
 
-    fn spawn_error(&self, error: &io::Error) -> CommandError {
-        CommandError::error(format!("{}: ssh cannot be run: {error}", self.host))
-    }
+fn spawn_error(host: &str, error: &io::Error) -> CommandError {
+    CommandError::error(format!("{host}: ssh cannot be run: {error}"))
 }
 
 fn shell(script: &str) -> Command {
@@ -328,9 +355,7 @@ fn shell(script: &str) -> Command {
 }
 
 fn read_config(login: &Login) -> Result<Arc<SshConfig>, CommandError> {
-    SshConfig::read(login)
-        .map(Arc::new)
-        .map_err(|error| CommandError::error(format!("{}: ssh cannot be run: {error}", login.host)))
+    SshConfig::read(login).map(Arc::new).map_err(|error| spawn_error(&login.host, &error))
 }
 
 /// Runs a shell script on this server, like [`SshSession::run_streaming`] on another one.

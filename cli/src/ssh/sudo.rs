@@ -71,6 +71,8 @@ impl LoginProbe {
 
 /// How a login becomes root.
 pub enum RootAccess {
+    /// The probe has not answered yet. A script then runs only if that needs no password.
+    Unknown,
     AlreadyRoot,
     /// `sudo` needs no password.
     Sudo,
@@ -90,6 +92,7 @@ impl RootAccess {
     /// cached credentials.
     pub fn prefix(&self, has_terminal: bool) -> &'static str {
         match self {
+            Self::Unknown => r#"$([ "$(id -u)" = 0 ] || echo sudo -n) "#,
             Self::AlreadyRoot => "",
             Self::Sudo => "sudo -n ",
             Self::Password(_) if has_terminal => "sudo ",

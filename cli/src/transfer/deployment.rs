@@ -60,7 +60,8 @@ impl Laptop {
         input: &Input,
         Destination { status, group, version, builds }: Destination<'_>,
     ) -> Result<(GlobalOptions, ServerInput), CommandError> {
-        let (mut server, context) = (self.connect()?, globals.client_context());
+        let (mut server, context) =
+            (self.connect(crate::ssh::Purpose::Api)?, globals.client_context());
         let input = match input {
             Input::Release(name) => ServerInput::Release(name.clone()),
             Input::Upload(upload) => ServerInput::Upload(*upload),

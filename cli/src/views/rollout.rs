@@ -335,10 +335,7 @@ fn rollout_events(view: &RolloutView, is_text: bool) -> Vec<String> {
         ));
     }
     if view.leader.is_none() && !view.over {
-        events.push(format!(
-            "this server knows of no leader. If that lasts: {}",
-            suggest(Fix::doctor())
-        ));
+        events.push(format!("no leader is known. If that lasts: {}", suggest(Fix::doctor())));
     }
     events.extend(view.control.iter().map(|server| {
         format!(

@@ -141,9 +141,7 @@ pub async fn fetch(
         }
         display.show(&transfer);
         if display.idle() > timeout {
-            let cause = transfer
-                .trouble
-                .unwrap_or_else(|| "no neighbor of this server offers it".to_owned());
+            let cause = transfer.trouble.unwrap_or_else(|| "no neighbor offers it".to_owned());
             let message = format!(
                 "{} does not arrive: {cause}. To see which servers have it: {}",
                 request.release,

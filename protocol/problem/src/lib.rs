@@ -152,7 +152,7 @@ kinds! {
     Site => "site", Critical, Both;
     /// An alarm is on.
     Alarm => "users", Critical, End;
-    /// Many requests fail. Only versions before 0.7.0 report this; later ones raise an alarm.
+    /// Many requests fail. No daemon reports this any more: it raises an alarm instead.
     Requests => "users", Critical, Both;
     /// Servers run a release that they should not.
     Release => "releases", Warning, Both;

@@ -47,7 +47,7 @@ impl RemoteServers {
     ) -> Result<(SshSession, Self), CommandError> {
         let mut hosts = arguments.with.clone();
         if hosts.is_empty() {
-            let client = laptop.connect()?.client();
+            let client = laptop.connect(crate::ssh::Purpose::Scripts)?.client();
             let mut nodes = block_on(client.nodes())?;
             nodes.retain(|node| {
                 node.role == MemberRole::Member && Some(&node.name) != arguments.balancer.as_ref()

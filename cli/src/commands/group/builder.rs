@@ -82,7 +82,8 @@ pub(super) async fn authorize(
         }
         (_, None) => {
             return Err(CommandError::refused(format!(
-                "this server signs no releases. Run this command on the server that founded the mesh. If that server is lost: {}",
+                "{} signs no releases. Run this command on the server that founded the mesh. If that server is lost: {}",
+                globals.server_name(),
                 suggest(Fix::recover())
             )));
         }

@@ -18,41 +18,41 @@ use crate::options::value::{
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PolicyOptions {
-    /// How many services may be down at once: a count (2), a percentage (10%), which is rounded down, or both
-    /// (2,10%), of which the stricter one applies.
-    #[arg(long, help_heading = "Pace of a rollout")]
+    /// How many servers may be down at once [default: 10%, and at least 1]. Write a count (2), a percentage (10%), which is
+    /// rounded down, or both (2,10%), of which the stricter one applies.
+    #[arg(long, value_name = "CAP", help_heading = "Pace of a rollout")]
     max_unavailable: Option<Cap>,
-    /// How long a service must stay ready before it counts as available.
-    #[arg(long, value_parser = parse_duration, help_heading = "Pace of a rollout")]
+    /// How long a service must stay ready before it counts as available [default: 10s].
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, help_heading = "Pace of a rollout")]
     pub(super) min_healthy: Option<Duration>,
     /// How a release reaches users: server by server (rolling), by shares of the users (canary), or
-    /// all at once (blue-green, with --second-port).
+    /// all at once (blue-green, with --second-port) [default: rolling].
     #[arg(long, ignore_case = true, value_parser = enum_parser::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
     pub(super) strategy: Option<RolloutStrategy>,
     /// Give each new release this many percent of the users, until you promote it. Short for --strategy canary --stages PERCENT,100, with the gate `approval` unless you give --gates.
     #[arg(long, value_name = "PERCENT", value_parser = parse_canary, conflicts_with_all = ["strategy", "stages"], help_heading = "Strategy")]
     pub(super) canary: Option<u8>,
-    /// Stages of a rollout, as growing percentages: 5,25,100.
+    /// Stages of a rollout, as growing percentages: 5,25,100 [default: 100].
     #[arg(long, value_delimiter = ',', value_parser = parse_percent, help_heading = "Strategy")]
     stages: Option<Vec<Option<Percent>>>,
-    /// Length of the pause after each stage but the last, or before the switch to green.
-    #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
+    /// Length of the pause after each stage but the last, or before the switch to green [default: 0s].
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, help_heading = "Strategy")]
     soak: Option<Duration>,
     /// Gates that a release must pass after each of these pauses, or none. You pass the gate `approval`, and
     /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
     #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>, help_heading = "Strategy")]
     gates: Option<Vec<GateName>>,
-    /// How a rollout reacts when a server or a gate fails.
+    /// How a rollout reacts when a server or a gate fails [default: rollback].
     #[arg(long, ignore_case = true, value_parser = enum_parser::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
     on_failure: Option<OnFailure>,
-    /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
+    /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm [default: on].
     #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Bad releases")]
     error_guard: Option<bool>,
-    /// How long a rollout stays open after its last server. If the release crashes or fails requests meanwhile, it goes back.
-    #[arg(long, value_parser = parse_duration, help_heading = "Bad releases")]
+    /// How long a rollout stays open after its last server [default: 0s]. If the release crashes or fails requests meanwhile, it goes back.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, help_heading = "Bad releases")]
     watch: Option<Duration>,
     /// Silence after which a server that gets no users leaves the count, so that rollouts go on without it, or never [default: 10m].
-    #[arg(long, value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
+    #[arg(long, value_name = "TIME", value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
     absent_after: Option<AbsentAfter>,
     /// How a rollout treats zones: keep one server of each `zone` in service, also update the zones one-by-one, or ignore them [default: keep].
     #[arg(long, ignore_case = true, value_parser = enum_parser::<ZonePolicy>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
@@ -61,10 +61,10 @@ pub struct PolicyOptions {
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
     #[arg(long, value_delimiter = ',', value_name = "WINDOWS", help_heading = "Times")]
     freeze: Option<Vec<String>>,
-    /// Time zone of the freeze windows and the jobs, such as Europe/Berlin. A new group has UTC.
+    /// Time zone of the freeze windows and the jobs, such as Europe/Berlin [default: UTC].
     #[arg(long, value_parser = time_zone::find, help_heading = "Times")]
     time_zone: Option<TimeZone>,
-    /// Whether the group runs the scheduled jobs of its releases.
+    /// Whether the group runs the scheduled jobs of its releases [default: on].
     #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Times")]
     jobs: Option<bool>,
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.

@@ -38,7 +38,7 @@ pub async fn run(globals: &GlobalOptions, group: Option<GroupName>) -> CommandRe
     );
     let (view, effects, mut document, paths) =
         (view?, effects.unwrap_or_default(), document?.document, paths?);
-    let server = globals.server.as_ref().map_or("this server", |server| &server.host);
+    let server = globals.server_name();
     effects.adopted.iter().for_each(|layout| layout.fill_in(&mut document));
     show(
         globals.output,

@@ -50,12 +50,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     // Check the destination before the long transfer. The real temporary directory is created only
     // once signals are caught, so that it is always removed.
     drop(temp_dir_next_to(&destination)?);
+    let request = FetchRequest { release: arguments.release.clone() };
+    let (transfer, tree) =
+        fetch((&globals.client(), globals.output), &request, arguments.timeout).await?;
     if let Some(server) = &globals.server {
         return download(globals, server, &arguments, &destination);
     }
-    let request = FetchRequest { release: arguments.release };
-    let (transfer, tree) =
-        fetch((&globals.client(), globals.output), &request, arguments.timeout).await?;
     let (signals, temp_dir) = (Signals::catch()?, temp_dir_next_to(&destination)?);
     let release = transfer.release.parse().map_err(CommandError::error)?;
     let (stop, path) = (Arc::new(AtomicBool::new(false)), temp_dir.path().to_owned());
@@ -90,7 +90,7 @@ struct FetchedRelease {
     version: Option<String>,
 }
 
-/// Has `server` fetch and verify the release, and downloads the files from there.
+/// Has `server` verify its copy of the release, and downloads the files from there.
 fn download(
     globals: &GlobalOptions,
     server: &SshSession,

@@ -49,7 +49,7 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
                 release.sequence.to_string(),
                 format_bytes(release.size_bytes),
                 release.files.to_string(),
-                format_holders(release),
+                format_holders(release, globals.server_name()),
                 yes_or_no(release.registered),
                 or_dash(release.origin.as_ref().map(Origin::marked_commit).as_ref()),
                 short_id(&release.id),
@@ -76,12 +76,12 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
 
 /// Formats the nodes that have a complete copy of a release. Only the leader knows this for every
 /// node.
-fn format_holders(release: &ReleaseView) -> String {
+fn format_holders(release: &ReleaseView, server: &str) -> String {
     match release.held_by.as_deref() {
         Some([]) => "nobody".to_owned(),
         Some(nodes) if nodes.len() > LISTED_NODES_MAX => format!("{} nodes", nodes.len()),
         Some(nodes) => nodes.join(", "),
-        None if release.staged_here => "this server".to_owned(),
-        None => "not here".to_owned(),
+        None if release.staged_here => server.to_owned(),
+        None => format!("not {server}"),
     }
 }

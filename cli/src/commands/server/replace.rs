@@ -320,8 +320,8 @@ fn next_steps(result: &ReplaceResult) -> String {
     let join_instructions = result.token.as_ref().map_or_else(
         || {
             format!(
-                "baton join\nIt needs a token, and this server cannot make one. Run {} on the server that founded the mesh. \
-                 If that was {name}, run here: baton recover && baton token",
+                "baton join\nIt needs a token, which only the server that founded the mesh can make. Run {} there. \
+                 If that was {name}: baton recover && baton token",
                 suggest(Fix::new_token())
             )
         },

@@ -143,10 +143,8 @@ pub async fn join(
         .filter(|_| has_left)
         .or(root::predecessor(globals).await?)
         .map(|old| format!(" --instead-of {}", shell_quote(&old)));
-    // `--package` may have installed a version that does not know this option.
-    let no_retry = "$(baton join --no-retry --help >/dev/null 2>&1 && echo --no-retry)";
     let output = server.run(
-        &format!("baton join {no_retry}{}", instead_of_option.unwrap_or_default()),
+        &format!("baton join --no-retry{}", instead_of_option.unwrap_or_default()),
         Input::Text(&token),
     )?;
     if !output.succeeded {

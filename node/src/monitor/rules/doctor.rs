@@ -109,11 +109,22 @@ impl Observations {
 pub async fn diagnose(
     context: &ClientContext,
     reader: &ShellContext,
+    server: Option<&str>,
 ) -> Result<DoctorReport, CommandError> {
+    // A reader on another machine needs the server's name, and commands that reach it.
+    let named = |problem: Problem| match server {
+        Some(name) => Problem {
+            subject: Some(name.to_owned()),
+            servers: vec![name.to_owned()],
+            fixes: problem.fixes.iter().map(|fix| fix.clone().on(name)).collect(),
+            ..problem
+        },
+        None => problem,
+    };
     let mut report = DoctorReport::default();
-    report.add(local::check(&context.data_dir), reader);
+    report.add(local::check(&context.data_dir).into_iter().map(named).collect(), reader);
     if let Some(problem) = local::check_daemon(context)? {
-        report.add(vec![problem], reader);
+        report.add(vec![named(problem)], reader);
         return Ok(report);
     }
     let mut observations = Observations::collect_after_election(&context.client).await?;

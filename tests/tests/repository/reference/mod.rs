@@ -1,6 +1,7 @@
 //! Generates pages of `docs/reference/` from the code, and checks that the committed pages are up
 //! to date. `BATON_WRITE_REFERENCE=1 ./check quick reference::` rewrites them.
 
+mod commands;
 mod keys;
 mod limits;
 
@@ -35,40 +36,6 @@ fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String
 
 fn source(path: &str) -> String {
     std::fs::read_to_string(format!("{ROOT}/{path}")).unwrap()
-}
-
-/// Returns the sections about a command and its subcommands.
-fn sections(subcommand: &[&str]) -> String {
-    let help_args = if subcommand.is_empty() { &["help", "--all"][..] } else { &["--help"] };
-    let help = run(Command::new(baton()).env_clear().args(subcommand).args(help_args))
-        .assert_code(0)
-        .stdout;
-    let after_usage = help.split_once("Usage:").unwrap().1;
-    let lists =
-        after_usage.split("\nOptions").next().unwrap().split("\nArguments:").next().unwrap();
-    let is_item = |line: &&str| line.starts_with("  ") && !line.starts_with("   ");
-    let names = lists.lines().filter(is_item).filter_map(|line| line.split_whitespace().next());
-    let below: String = names
-        .filter(|name| *name != "help")
-        .map(|name| sections(&[subcommand, &[name]].concat()))
-        .collect();
-    let own = help.split("\nOptions of all commands:").next().unwrap();
-    let own: Vec<_> = own.trim_end().lines().map(str::trim_end).collect();
-    let title = [&["baton"], subcommand].concat().join(" ");
-    format!(
-        "{} {title}\n\n```text\n{}\n```\n\n{below}",
-        "#".repeat(subcommand.len().max(1) + 1),
-        own.join("\n")
-    )
-}
-
-#[test]
-fn the_page_of_commands_is_current() {
-    let head = "This is the text of `baton help --all`, and of the `--help` of each command. The options under `baton` itself work with every command. Names of earlier releases keep \
-                working, and are not listed; the [changelog](../../CHANGELOG.md) has them.";
-    let text = sections(&[]);
-    assert!(text.contains("### baton rollout show"), "{text}");
-    assert_page_current("commands.md", "Commands", &format!("{head}\n\n{text}"));
 }
 
 #[test]
