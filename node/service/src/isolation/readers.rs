@@ -95,10 +95,14 @@ fn named_paths(config_dir: &Path, directory: &Path) -> Vec<PathBuf> {
     let words =
         lines.flat_map(|line| line.split(|it: char| it.is_whitespace() || "\"';<>".contains(it)));
     // Before a variable, only the directories are certain.
-    let paths = words.filter(|word| word.starts_with('/')).map(|word| {
-        word.split_once(['$', '{', '*'])
-            .map_or(word.into(), |(start, _)| PathBuf::from(format!("{start}x")).with_file_name(""))
-    });
+    let paths = words
+        .map(|word| socket_path(word).unwrap_or(word))
+        .filter(|word| word.starts_with('/'))
+        .map(|word| {
+            word.split_once(['$', '{', '*']).map_or(word.into(), |(start, _)| {
+                PathBuf::from(format!("{start}x")).with_file_name("")
+            })
+        });
     let through_link = |path: &PathBuf| {
         path.ancestors()
             .find_map(|link| Some(link.read_link().ok()?.join(path.strip_prefix(link).ok()?)))
@@ -108,9 +112,30 @@ fn named_paths(config_dir: &Path, directory: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path.starts_with(directory) || directory.starts_with(path)).collect()
 }
 
+/// Returns the path in the address of a Unix socket, as nginx, Apache or Caddy write it.
+fn socket_path(address: &str) -> Option<&str> {
+    let (_, rest) = address.split_once("unix:").or_else(|| address.split_once("unix/"))?;
+    rest.split([':', '|']).next().filter(|path| path.starts_with('/'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn configuration_names_the_socket_of_its_upstream() {
+        let config = tempfile::tempdir().unwrap();
+        for line in [
+            "proxy_pass http://unix:/srv/shop/run/web.sock:/api/;",
+            "server unix:/srv/shop/run/web.sock fail_timeout=0;",
+            "ProxyPass / unix:/srv/shop/run/web.sock|http://localhost/",
+            "reverse_proxy unix//srv/shop/run/web.sock",
+        ] {
+            std::fs::write(config.path().join("shop"), line).unwrap();
+            let paths = named_paths(config.path(), Path::new("/srv/shop"));
+            assert_eq!(paths, [Path::new("/srv/shop/run/web.sock")], "{line}");
+        }
+    }
 
     #[test]
     fn configuration_names_paths_directly_by_a_link_or_before_a_variable() {
