@@ -42,6 +42,7 @@ fn site_publishes_only_built_files_using_the_projects_config() {
     let mut mesh = TestMesh::start(1, "1");
     let directory = mesh.dir().join("www");
     mesh.add_config(0, &format!("[groups.site]\ndirectory = {directory:?}\n"));
+    wait("the daemon has joined its group", || mesh.json(0, "group show site"));
     let shell = |script: &str| run(&mut mesh.shell(0, &format!("set -e; {script}")));
     shell(
         r#"mkdir -p site/dist; printf built >site/dist/index.html

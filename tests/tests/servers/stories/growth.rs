@@ -68,10 +68,10 @@ fn a_team_goes_from_its_script_to_canaries_with_no_failed_request() {
         if command.starts_with("baton init") {
             web.output("baton group set web --min-healthy 1s");
         } else if command.starts_with("baton rollback") {
-            assert_eq!(web.output("curl -sf 'web[1-2]:8000'"), "v1v1");
+            assert_eq!(balancer.output("curl -sf 'web[1-2]:8000'"), "v1v1");
         }
     }
-    assert_eq!(web.output("curl -sf 'web[1-3]:8000'"), "v3v3v3");
+    assert_eq!(balancer.output("curl -sf 'web[1-3]:8000'"), "v3v3v3");
     for server in &lab.servers()[..3] {
         server.output(
             "grep -z STRIPE_KEY=sk_1 /proc/$(systemctl show --value -p MainPID shop)/environ",

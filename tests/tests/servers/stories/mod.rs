@@ -99,7 +99,7 @@ fn team_moves_from_its_own_scripts_to_baton_grows_and_uninstalls_it() {
         step.follow(&lab, 0);
         lab["web3"].wait_for("curl -sf localhost:8000");
     }
-    assert_eq!(web.output("curl -sf 'web[1-3]:8000'"), "v2v2v2");
+    assert_eq!(lab["lb1"].output("curl -sf 'web[1-3]:8000'"), "v2v2v2");
     web.output("baton deploy ./build -g web --version v3");
 
     web.output("dpkg --install baton*.deb"); // an upgrade takes the same steps
