@@ -55,7 +55,7 @@ fn command_logs_in_once_to_each_server_and_ends_with_its_connection() {
     assert_contains_all(&output, &["the connection to dev@web1 was lost", "repeat this command"]);
 
     let report = run_as_user(laptop, "baton --ssh dev@web2 doctor", 4);
-    assert_contains_all(&report, &["web2: the daemon does not run", "ssh dev@web2"]);
+    assert_contains_all(&report, &["web2: the daemon does not run", "dev@web2 sudo systemctl"]);
 
     let interrupted = "timeout --preserve-status -s INT 5 baton server add web2 -g web";
     assert!(!run_as_user(laptop, interrupted, 130).contains("was lost"));
