@@ -13,7 +13,7 @@ use baton_api::request::Accepted;
 use baton_api::shell::suggest;
 use baton_api::view::{
     DeployPhase, GateState, GateView, RolloutNode, RolloutState, RolloutTaskState, RolloutView,
-    first_line, format_bytes, format_duration,
+    RolloutWait, first_line, format_bytes, format_duration,
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
@@ -28,7 +28,7 @@ use crate::terminal::output::{
 use crate::terminal::progress::bar;
 use crate::views::batches::BatchReporter;
 use crate::views::causes::DelayCauses;
-use crate::views::waits::{RolloutWait, WaitReporter};
+use crate::views::waits::WaitReporter;
 use crate::views::{format_gate, phases};
 use baton_api::shell;
 

@@ -9,7 +9,7 @@ use baton_rollout::rollout::state::SwitchStep;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::{PlannedStage, RolloutState, RolloutView};
+use super::{PlannedStage, RolloutView};
 
 /// Compares server names in natural order: web2 comes before web10.
 pub fn compare_names(left: &str, right: &str) -> Ordering {
@@ -95,39 +95,21 @@ impl RolloutView {
         }
     }
 
-    /// Describes what a running rollout waits for. `None` if it is paused, blocked or finished. The
-    /// soak is the wait after a stage, and the watch is the wait after the last server.
-    pub fn waits_for(&self) -> Option<String> {
-        if !matches!(self.phase, RolloutState::Forward | RolloutState::RollingBack) {
-            return None;
-        }
-        let task = self.tasks.iter().find_map(|task| Some((&task.name, task.node.as_ref()?)));
-        let task = task.map(|(task, node)| format!("the task {task} on {node}"));
-        let soak = || {
-            self.soak_left_seconds
-                .map(|seconds| format!("the end of the soak, in {}", format_duration(seconds)))
-        };
-        let gates = || (!self.gates.is_empty()).then(|| "the gates".to_owned());
-        let servers = || match self.holders.as_slice() {
-            [] => None,
-            few @ ([_] | [_, _] | [_, _, _]) => Some(few.join(", ")),
-            many => Some(format!("{} servers", many.len())),
-        };
-        let distribution = || self.spread.map(|_| "the release to arrive".to_owned());
-        let watch = || {
-            self.watch_left_seconds
-                .map(|seconds| format!("the end of the watch, in {}", format_duration(seconds)))
-        };
-        task.or_else(servers).or_else(soak).or_else(watch).or_else(gates).or_else(distribution)
+    /// Describes what a running rollout waits for. `None` if it is paused, blocked or finished.
+    pub fn describe_wait(&self) -> Option<String> {
+        (!self.over && !self.phase.is_held()).then(|| super::RolloutWait::new(self).line())
     }
 
     /// Describes the progress in one line.
     pub fn describe_progress(&self) -> String {
-        let waiting_text = self.waits_for().map(|what| format!("waits for {what}"));
         let time_left_text =
             self.seconds_left.map(|seconds| format!("about {} left", format_duration(seconds)));
-        let parts =
-            [Some(self.describe_arrivals()), self.describe_stage(), waiting_text, time_left_text];
+        let parts = [
+            Some(self.describe_arrivals()),
+            self.describe_stage(),
+            self.describe_wait(),
+            time_left_text,
+        ];
         parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
 }

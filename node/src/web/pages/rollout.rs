@@ -141,7 +141,7 @@ fn details(view: &RolloutView) -> Markup {
     let facts = [
         ("Permits held", Some(permits)),
         ("Step", view.switch.and(view.describe_stage())),
-        ("Waits for", view.waits_for()),
+        ("Now", view.describe_wait()),
         ("Time left", view.seconds_left.map(|left| format!("about {}", format_duration(left)))),
     ];
     html! {

@@ -4,30 +4,29 @@
 //! after a stage. A server can run two instances of a service, each in its own slot; the spare is
 //! the one that is not in service.
 
-use super::missing_leader::MissingLeader;
-use crate::wall_clock::unix_time;
-use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
-use baton_base::slot::Slot;
+mod gates;
+mod servers;
+mod tasks;
+mod wait;
+
+use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::{Instant, UnixTime};
-use baton_guard::gates::GateResult;
 use baton_protocol::node::Node;
-use baton_rollout::gate::state::GateReading;
-use baton_rollout::group::state::{Group, GroupMember, MemberState};
-use baton_rollout::health::report::{ServiceCondition, ServiceReport, StartFailureKind};
+use baton_rollout::group::state::Group;
 use baton_rollout::rollout::state::{HoldReason, Rollout, RolloutPhase, SwitchStep};
 use baton_rollout::state::ClusterState;
-use baton_rollout::task::state::{RolloutTask, TaskOutcome};
-use baton_spec::task::TaskTime;
-use baton_traffic::balancer::ports::Ports;
 use serde::{Deserialize, Serialize};
 
+pub use self::{gates::*, servers::*, tasks::*, wait::*};
 use super::action::{RolloutAction, available_actions};
 use super::distribution::{DistributionProgress, distribution_progress};
+use super::missing_leader::MissingLeader;
 use super::plan::{PlannedStage, planned_stages};
-use super::progress::{PhaseTime, ServerActivity};
+use super::progress::PhaseTime;
 use super::release::RolloutTransfer;
 use super::site::SiteView;
 use super::traffic::{self, ErrorGuardView, RolloutTraffic};
+use crate::wall_clock::unix_time;
 
 /// A rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -148,86 +147,6 @@ pub struct RolloutView {
     pub nodes: Vec<RolloutNode>,
 }
 
-/// Gate of a rollout's current stage.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct GateView {
-    /// Name of the gate.
-    pub name: String,
-    /// Server that measures it.
-    pub node: String,
-    /// Last result.
-    pub state: GateState,
-    /// Description of that result.
-    pub finding: Option<String>,
-}
-
-impl GateView {
-    /// Describes the last result of a gate on a server.
-    pub fn new(gate: &GateName, node: String, result: Option<&GateResult>) -> Self {
-        let (state, finding) = match result {
-            None => (GateState::Measuring, None),
-            Some(GateResult::Passed { finding }) => (GateState::Passed, Some(finding)),
-            Some(GateResult::Failed { finding }) => (GateState::Failed, Some(finding)),
-            Some(GateResult::Inconclusive { reason }) => (GateState::Inconclusive, Some(reason)),
-        };
-        Self { name: gate.to_string(), node, state, finding: finding.cloned() }
-    }
-}
-
-/// Result of a gate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum GateState {
-    /// The first measurement runs.
-    Measuring,
-    /// The release passes.
-    Passed,
-    /// The release fails.
-    Failed,
-    /// Nothing was found that speaks for or against the release.
-    Inconclusive,
-}
-
-baton_base::display_as_serialized!(GateState);
-
-/// Task of a rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct TaskView {
-    /// Name of the task.
-    pub name: String,
-    /// Time of the task.
-    pub when: TaskTime,
-    /// Current state.
-    pub state: RolloutTaskState,
-    /// Server that runs the task.
-    pub node: Option<String>,
-    /// Description of the failure or interruption.
-    pub reason: Option<String>,
-}
-
-/// State of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-#[cfg_attr(feature = "schemas", schemars(rename = "TaskState"))]
-pub enum RolloutTaskState {
-    /// The task has not begun yet.
-    Waiting,
-    /// A server runs the task, or is about to.
-    Running,
-    /// The task is done.
-    Done,
-    /// The command has failed.
-    Failed,
-    /// The command was interrupted, and nobody knows how far it came.
-    Interrupted,
-}
-
-baton_base::display_as_serialized!(RolloutTaskState);
-
 /// Phase of a rollout, as the API names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -260,117 +179,17 @@ impl RolloutState {
         Self::Aborted,
     ];
 
+    /// Such a rollout has a reason, and does not go on by itself.
+    pub fn is_held(self) -> bool {
+        matches!(self, Self::Blocked | Self::Paused)
+    }
+
     pub fn is_finished(self) -> bool {
         matches!(self, Self::Done | Self::RolledBack | Self::Aborted)
     }
 }
 
 baton_base::display_as_serialized!(RolloutState);
-
-/// Member in a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct RolloutNode {
-    /// Name of the node.
-    pub name: String,
-    /// Standing in the group.
-    pub standing: MemberState,
-    /// Version on which the node last proved ready.
-    pub version: Option<String>,
-    /// Condition of the service; known to the leader alone.
-    pub condition: Option<String>,
-    /// What the node does while it has a permit, or installs its first release; known to the leader alone.
-    pub activity: Option<ServerActivity>,
-    /// Whether the node has staged the rollout's release; known to the leader alone.
-    pub staged: Option<bool>,
-    /// Share of the release that the node has fetched so far, in thousandths; known to the leader alone.
-    pub fetched: Option<u16>,
-    /// Id of the open permit.
-    pub permit: Option<String>,
-    /// Reported reason of a failure.
-    pub failure: Option<String>,
-    /// Number of connections that were still open when the node's drain ended; known to the leader alone.
-    pub left_open: Option<u32>,
-    /// Warning that another program has the port of the service; known to the leader alone.
-    pub foreign_port: Option<String>,
-    /// Notes on users' files that the node has moved or kept in this rollout; known to the leader alone.
-    pub notes: Vec<String>,
-    /// Findings of the node's visit that have not stopped the rollout; known to the leader alone.
-    pub warnings: Vec<String>,
-    /// Reason why the node's new instance does not serve at the moment; known to the leader alone.
-    pub cause: Option<String>,
-    /// Failure of the group's first release on the node; known to the leader alone.
-    pub start_failure: Option<StartFailureView>,
-    /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
-    pub ready_in: Option<Slot>,
-    /// Whether the node has proved a green instance ready.
-    pub prepared: bool,
-    /// Instances of a node with two slots, the one in service first; known to the leader alone.
-    pub instances: Vec<InstanceView>,
-}
-
-/// Why the first release of a group does not work on a server. The service keeps running there.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct StartFailureView {
-    /// Kind of the failure.
-    pub kind: StartFailureKind,
-    /// What baton has seen. Further lines are the service's last output.
-    pub reason: String,
-}
-
-/// Service in one of two slots.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct InstanceView {
-    /// Slot of the instance.
-    pub slot: Slot,
-    /// Port on which the instance serves.
-    pub port: Option<u16>,
-    /// Version that runs.
-    pub version: String,
-    /// Condition of the instance.
-    pub condition: String,
-}
-
-fn instance_views(
-    cluster: &ClusterState,
-    ports: Ports,
-    service: &ServiceReport,
-) -> Vec<InstanceView> {
-    let view = |slot, release, state| InstanceView {
-        slot,
-        port: ports.for_slot(slot),
-        version: cluster.version_of(release),
-        condition: describe_condition(state),
-    };
-    let active_instance = ports
-        .side_by_side
-        .and(service.release)
-        .map(|release| view(service.slot, release, &service.condition));
-    let spare = service
-        .spare
-        .as_ref()
-        .map(|spare| view(service.slot.other(), spare.release, &spare.condition));
-    active_instance.into_iter().chain(spare).collect()
-}
-
-/// Returns the version that a member serves to users. The replicated log records a new version only
-/// once it has proven ready, so the member's report may be ahead.
-pub(super) fn served_version(
-    cluster: &ClusterState,
-    member: &GroupMember,
-    service: Option<&ServiceReport>,
-) -> Option<String> {
-    let proven_release = member.running?;
-    let serves = |service: &&ServiceReport| {
-        matches!(service.condition, ServiceCondition::Available | ServiceCondition::Settling)
-            || service.spare.as_ref().is_some_and(|spare| spare.release == proven_release)
-    };
-    Some(cluster.version_of(
-        service.filter(serves).and_then(|service| service.release).unwrap_or(proven_release),
-    ))
-}
 
 /// Returns the phase as the API names it, and its reason.
 pub(super) fn phase_and_reason(rollout: &Rollout) -> (RolloutState, Option<String>) {
@@ -387,63 +206,6 @@ pub(super) fn phase_and_reason(rollout: &Rollout) -> (RolloutState, Option<Strin
         RolloutPhase::RolledBack { .. } => (RolloutState::RolledBack, rollout.describe_rollback()),
         RolloutPhase::Aborted => (RolloutState::Aborted, None),
     }
-}
-
-fn describe_condition(condition: &ServiceCondition) -> String {
-    match condition {
-        ServiceCondition::Available => "available".to_owned(),
-        ServiceCondition::Absent => "absent".to_owned(),
-        ServiceCondition::Unready { reason } => format!("not ready: {reason}"),
-        ServiceCondition::Moving { step } => step.clone(),
-        ServiceCondition::Settling => "ready, but not yet for as long as min_healthy".to_owned(),
-        ServiceCondition::Unseen => "not looked at yet".to_owned(),
-        ServiceCondition::AwaitsBalancer => "ready, and waiting for the balancer".to_owned(),
-        ServiceCondition::Dead { reason } => format!("dead: {reason}"),
-        ServiceCondition::SwitchedOff { reason } => reason.clone(),
-        ServiceCondition::Undrained { obstacle } => format!("not drained in time: {obstacle}"),
-    }
-}
-
-fn task_view(cluster: &ClusterState, rollout: &Rollout, task: &RolloutTask) -> TaskView {
-    let permit = cluster.task_permit(&rollout.group).filter(|permit| {
-        permit
-            .task()
-            .is_some_and(|run| (run.release, &run.name) == (rollout.release, &task.summary.name))
-    });
-    let (state, reason) = match &task.outcome {
-        None if permit.is_some() => (RolloutTaskState::Running, None),
-        None => (RolloutTaskState::Waiting, None),
-        Some(TaskOutcome::Succeeded) => (RolloutTaskState::Done, None),
-        Some(TaskOutcome::Failed { reason }) => (RolloutTaskState::Failed, Some(reason.clone())),
-        Some(TaskOutcome::Unknown { reason }) => {
-            (RolloutTaskState::Interrupted, Some(reason.clone()))
-        }
-    };
-    TaskView {
-        name: task.summary.name.to_string(),
-        when: task.summary.when,
-        state,
-        node: permit.map(|permit| cluster.node_name(permit.node)),
-        reason,
-    }
-}
-
-fn gate_views(local_node: &Node, now: Instant, name: &GroupName, group: &Group) -> Vec<GateView> {
-    let cluster = local_node.cluster();
-    let Some((coordinator, stage)) = local_node.coordinator().zip(cluster.gated_stage(group))
-    else {
-        return Vec::new();
-    };
-    let view = |gate: &GateName| -> Vec<GateView> {
-        let readings = coordinator.reports().gate_readings(now, cluster, name, gate);
-        let readings = readings.filter(|(_, reading)| reading.stage == stage);
-        let view = |(node, reading): (&NodeName, &GateReading)| {
-            let result = reading.last_result.as_ref().map(|(_, result)| result);
-            GateView::new(gate, node.to_string(), result)
-        };
-        readings.map(view).collect()
-    };
-    group.active_gates().iter().flat_map(view).collect()
 }
 
 fn find_rollout<'a>(
@@ -463,73 +225,8 @@ pub fn rollout(
     group_name: &GroupName,
     id: Option<RolloutId>,
 ) -> Option<RolloutView> {
-    let cluster = local_node.cluster();
-    let (group, rollout) = find_rollout(cluster, group_name, id)?;
-    let reports = local_node.coordinator().map(|coordinator| coordinator.reports());
-    let nodes = group.members.iter().map(|(node, member)| {
-        let report = reports.and_then(|reports| reports.fresh_report(now, cluster, *node));
-        let service = report.and_then(|report| report.services.get(group_name));
-        let is_moving =
-            member.state == MemberState::New || cluster.permit_in(group_name, *node).is_some();
-        let target = rollout.target().filter(|_| is_moving && !rollout.phase.is_over());
-        let moving_service = service.zip(target);
-        RolloutNode {
-            activity: moving_service.map(|(service, target)| {
-                ServerActivity::new(service, target, cluster.min_healthy(group))
-            }),
-            name: cluster.node_name(*node),
-            standing: member.state,
-            version: served_version(cluster, member, service),
-            condition: match (reports, service) {
-                (None, _) => None,
-                _ if cluster.is_in_maintenance(*node) => cluster.describe_maintenance(*node),
-                (Some(_), Some(service)) => Some(describe_condition(&service.condition)),
-                (Some(_), None) => Some("silent".to_owned()),
-            },
-            staged: report.map(|report| report.staged.contains(&rollout.release)),
-            fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
-            permit: cluster.permit_in(&rollout.group, *node).map(|permit| permit.id.to_string()),
-            failure: rollout.failed_members.get(node).cloned(),
-            left_open: local_node.coordinator().and_then(|leader| {
-                leader.undrained_connections().count(group_name, rollout.id, *node)
-            }),
-            foreign_port: service.and_then(|it| it.foreign_port.clone()),
-            notes: service
-                .and_then(|it| it.notes.clone())
-                .filter(|(rollout_id, _)| *rollout_id == rollout.id)
-                .unwrap_or_default()
-                .1,
-            warnings: service
-                .and_then(|it| it.visit.warnings.clone())
-                .filter(|(rollout_id, _)| *rollout_id == rollout.id)
-                .unwrap_or_default()
-                .1,
-            cause: moving_service.and_then(|(service, target)| {
-                let spare_cause = service.spare_on(target).and_then(ServiceCondition::cause);
-                Some(spare_cause.or_else(|| service.condition_on(target)?.cause())?.to_owned())
-            }),
-            start_failure: service
-                .and_then(|service| service.start_failure.clone())
-                .filter(|it| {
-                    it.attempt == (rollout.id, rollout.resume_count) && !rollout.phase.is_over()
-                })
-                .map(|it| StartFailureView { kind: it.kind, reason: it.reason }),
-            ready_in: service
-                .filter(|service| {
-                    matches!(
-                        service.condition,
-                        ServiceCondition::Available | ServiceCondition::Settling
-                    )
-                })
-                .map(|it| it.slot),
-            prepared: member.prepared,
-            instances: service
-                .map(|service| instance_views(cluster, member.ports, service))
-                .unwrap_or_default(),
-        }
-    });
-    let mut nodes: Vec<_> = nodes.collect();
-    nodes.sort_by(|a, b| super::format::compare_names(&a.name, &b.name));
+    let (group, rollout) = find_rollout(local_node.cluster(), group_name, id)?;
+    let nodes = server_views(local_node, now, group, rollout);
     Some(RolloutView { nodes, ..rollout_summary(local_node, now, group_name, id)? })
 }
 
