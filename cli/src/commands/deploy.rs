@@ -269,23 +269,17 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let (earlier_version, rollout) = (earlier_version?, deployment.start().await?);
     let globals = &deployment.globals;
     let exit = follow(globals, rollout).await?;
-    if exit != Exit::Done {
+    if exit != Exit::Done || no_wait {
         return Ok(exit);
     }
     // A rollout of the release in service touches no server, whatever has become of its files.
-    let repair = async {
-        let may_be_same = !no_wait && earlier_version.is_some();
-        if may_be_same && plain_version(globals, group).await? == earlier_version {
-            scrub::restore_edited_files(globals, group, timeout).await?;
-        }
-        Ok(exit)
-    };
-    let check_site = async {
-        if globals.laptop.is_some() {
-            site_check::warn_if_unreachable(&globals.client_context(), group).await;
-        }
-    };
-    tokio::join!(repair, check_site).0
+    if earlier_version.is_some() && plain_version(globals, group).await? == earlier_version {
+        scrub::restore_edited_files(globals, group, timeout).await?;
+    }
+    if globals.laptop.is_some() {
+        site_check::check_deployed(&globals.client_context(), group).await?;
+    }
+    Ok(exit)
 }
 
 root_calls! {

@@ -23,14 +23,17 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let server = globals.server.is_some().then(|| globals.server_name().to_owned());
     let mut report = diagnose(globals, server).await?;
     if globals.laptop.is_some() {
-        check_sites(&mut report).await;
+        check_sites(globals, &mut report).await?;
     }
     show(globals.output, &report, format_report);
     Ok(if report.is_healthy { Exit::Done } else { Exit::Paused })
 }
 
 /// Requests each site from the laptop, to see it as a visitor does.
-async fn check_sites(report: &mut DoctorReport) {
+async fn check_sites(
+    globals: &GlobalOptions,
+    report: &mut DoctorReport,
+) -> Result<(), CommandError> {
     let site_urls = Vec::from_iter(
         report
             .sites
@@ -50,11 +53,15 @@ async fn check_sites(report: &mut DoctorReport) {
         match outcome {
             site_check::SiteCheckResult::Reachable => {}
             site_check::SiteCheckResult::Broken(problem) => {
-                report.add(vec![problem], shell::context())
+                let groups = globals.client().groups().await?;
+                let group = groups.iter().find(|group| Some(&group.name) == problem.group.as_ref());
+                let problem = group.and_then(|group| site_check::unless_intended(problem, group));
+                report.add(Vec::from_iter(problem), shell::context())
             }
             site_check::SiteCheckResult::Unknown(warning) => report.advice.push(warning),
         }
     }
+    Ok(())
 }
 
 fn format_report(report: &DoctorReport) -> String {

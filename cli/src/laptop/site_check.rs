@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use crate::terminal::output::eprint_line;
 use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::http_client;
 use baton_api::problems::{Problem, ProblemKind};
-use baton_api::view::{MeshStatus, SiteView};
+use baton_api::view::{GroupView, MeshStatus, SiteView};
 use baton_base::id::GroupName;
 use baton_mesh::diagnosis::is_private;
 use baton_service::visit::VisitClient;
@@ -224,17 +225,30 @@ async fn request_unverified(page: &Url) -> Option<VisitResponse> {
     Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.response)
 }
 
-/// Warns if the group's site is not reachable from this machine.
-pub async fn warn_if_unreachable(context: &ClientContext, group: &GroupName) {
-    let Ok(status) = context.client.status().await else { return };
-    let Some(url) = group_public_url(&status, group) else { return };
+/// Returns `None` if the group's admins have declared that the site is not for every machine.
+pub fn unless_intended(problem: Problem, group: &GroupView) -> Option<Problem> {
+    let group = (&group.name, &group.settings.intended);
+    problem.unless_intended(group, "if the site is not meant for this machine")
+}
+
+/// Fails if visitors would get no page from a group that has just been deployed.
+pub async fn check_deployed(context: &ClientContext, name: &GroupName) -> Result<(), CommandError> {
+    let status = context.client.status().await?;
+    let Some((url, group)) = group_public_url(&status, name).zip(status.group(name)) else {
+        return Ok(());
+    };
     let step = format!("checking {url} from outside");
-    match context.await_step(&step, check(group.as_str(), &url)).await {
+    match context.await_step(&step, check(name.as_str(), &url)).await {
         SiteCheckResult::Reachable => {}
-        SiteCheckResult::Broken(problem) => eprint_line(&format!(
-            "warning: {}",
-            problem.lines(baton_api::shell::context()).join("\n")
-        )),
         SiteCheckResult::Unknown(hint) => eprint_line(&hint),
+        SiteCheckResult::Broken(problem) => {
+            if let Some(problem) = unless_intended(problem, group) {
+                let lines = problem.lines(baton_api::shell::context()).join("\n");
+                let message =
+                    format!("the release is in service, but the site fails from outside.\n{lines}");
+                return Err(CommandError { exit: Exit::Paused, message });
+            }
+        }
     }
+    Ok(())
 }

@@ -235,7 +235,7 @@ baton_base::display_as_serialized!(Severity);
 
 impl ProblemKind {
     /// Kinds that an admin can declare as intended.
-    pub const INTENDABLE: [Self; 12] = [
+    pub const INTENDABLE: [Self; 13] = [
         Self::BuildValues,
         Self::DebugMode,
         Self::DroppedFiles,
@@ -247,6 +247,7 @@ impl ProblemKind {
         Self::PublicFiles,
         Self::Rollback,
         Self::SingleTask,
+        Self::Site,
         Self::UninspectedContainer,
     ];
 

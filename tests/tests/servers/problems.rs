@@ -135,7 +135,13 @@ fn check_closed_port(shop: &Shop, expected: &str) {
     let rule = format!("ip saddr {} tcp dport 443 drop", shop.lab[LAPTOP].address);
     shop.lab["lb1"].output(&format!("nft 'add table ip t; add chain ip t c {{ type filter hook input priority 0; }}; add rule ip t c {rule}'"));
     assert!(run_on_laptop(&shop.lab, "baton doctor", 4).contains(expected));
-    assert!(shop.deploy("v2").contains(expected));
+    shop.lab[LAPTOP].put_in_project("VERSION", "v2");
+    let deploy = |code| run_on_laptop(&shop.lab, "baton deploy --version v2", code);
+    let (output, fix) = (deploy(4), "baton group set web --intended site:outside");
+    assert!(output.contains(expected) && output.contains(fix), "{output}");
+    run_on_laptop(&shop.lab, fix, 0);
+    deploy(0);
+    run_on_laptop(&shop.lab, "baton doctor && baton group set web --intended none", 0);
     shop.lab["lb1"].output("nft flush ruleset");
     assert!(run_on_laptop(&shop.lab, "baton doctor", 0).ends_with("all is well\n"));
 }
