@@ -93,6 +93,14 @@ pub struct PlanRequest {
     pub service: Option<ServiceName>,
 }
 
+impl PlanRequest {
+    /// Plans for an unspecified new release.
+    pub fn new(group: GroupName) -> Self {
+        let (allow_downtime, canary, release, directory, service) = Default::default();
+        Self { group, allow_downtime, canary, release, directory, service }
+    }
+}
+
 /// Request to make a release of a directory, or to read a release file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -12,7 +12,6 @@ use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::problem::{self, Problem, ProblemKind};
 use baton_api::request::PlanRequest;
-use baton_api::shell::suggest;
 use baton_api::view::{ReleaseView, RolloutPlan};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
@@ -29,12 +28,10 @@ pub async fn preview(
 ) -> Result<RolloutPlan, CommandError> {
     let DeployOptions { input_name: what, group, service, version, .. } = options;
     let mut plan_request = PlanRequest {
-        group: group.clone(),
-        release: None,
-        directory: None,
         service: service.clone(),
         allow_downtime: options.allow_downtime,
         canary: options.canary,
+        ..PlanRequest::new(group.clone())
     };
     let (mut version, mut problems) = (version.clone(), Vec::new());
     // Dropping the source deletes its checkout, so it must live until the daemon has read it.
@@ -119,6 +116,7 @@ pub async fn preview(
     if let Some(version) = version.as_ref().filter(|_| remote.is_none()) {
         problems.extend(version_conflicts(&context.client, version).await?);
     }
+    problems.extend(missing_servers(&plan));
     plan.problems.extend(problems);
     Ok(plan)
 }
@@ -190,15 +188,15 @@ pub(super) async fn for_request(
 }
 
 fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
-    let (group, release) = (group.clone(), release.map(str::to_owned));
-    PlanRequest {
-        group,
-        release,
-        directory: None,
-        service: None,
-        allow_downtime: false,
-        canary: None,
-    }
+    PlanRequest { release: release.map(str::to_owned), ..PlanRequest::new(group.clone()) }
+}
+
+fn missing_servers(plan: &RolloutPlan) -> Option<Problem> {
+    [&plan.installs, &plan.restarts, &plan.current].into_iter().all(Vec::is_empty).then(|| {
+        ProblemKind::Rejected
+            .blocker(format!("{} has no server that can take a release", plan.group))
+            .with_fix(Fix::add_server_to("HOST", &plan.group).hint("to add one"))
+    })
 }
 
 /// Rejects a deployment that would be blocked regardless of its release.
@@ -209,13 +207,7 @@ pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), Com
     if options.canary.is_some() {
         problem::stop(plan.problems_of(ProblemKind::Canary))?;
     }
-    if [&plan.installs, &plan.restarts, &plan.current].iter().all(|servers| servers.is_empty()) {
-        return Err(CommandError::refused(format!(
-            "{} has no server that can take a release. To add one: {}",
-            plan.group,
-            suggest(Fix::add_server_to("HOST", &plan.group))
-        )));
-    }
+    problem::stop(&missing_servers(plan))?;
     match (plan.limit, plan.describe_blockers()) {
         (None, Some(reason)) => Err(CommandError::refused(reason)),
         _ => Ok(()),

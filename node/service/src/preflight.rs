@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::isolation;
 use baton_base::id::GroupName;
 use baton_base::slot::Slot;
 use baton_spec::database::DatabaseAddress;
@@ -160,7 +161,9 @@ impl PreflightFacts {
             database_file: settings
                 .zip(database)
                 .and_then(|(settings, it)| DatabaseFile::detect(settings, it)),
-            isolation_blocker: settings.and_then(|it| crate::isolation::blocker(group, it)),
+            isolation_blocker: settings.and_then(|it| {
+                isolation::blocker(group, it).or_else(|| isolation::unwritable_storage(group, it))
+            }),
             has_persisted_data: settings.is_some_and(|GroupConfig { unit, .. }| {
                 let local_files = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
                 unit.persist

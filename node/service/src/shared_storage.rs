@@ -15,7 +15,7 @@ use baton_operations::shared_storage::PersistPathStatus;
 /// Magic numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
 const NETWORK_FS_TYPES: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
 
-const MARKER_PREFIX: &str = ".baton-shared-";
+pub(crate) const MARKER_PREFIX: &str = ".baton-shared-";
 
 /// Files that projects ship to keep or protect an empty directory.
 const PLACEHOLDERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".htaccess"];

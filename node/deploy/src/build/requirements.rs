@@ -19,14 +19,7 @@ pub(super) async fn check(
     file: &ServiceFile,
     build: &BuildSpec,
 ) -> Result<(), CommandError> {
-    let plan_request = PlanRequest {
-        group: group.clone(),
-        release: None,
-        directory: None,
-        service: None,
-        allow_downtime: false,
-        canary: None,
-    };
+    let plan_request = PlanRequest::new(group.clone());
     let plan = context.client.plan(&plan_request).await?;
     let servers =
         plan.installs.iter().chain(&plan.restarts).filter_map(|it| it.parse().ok()).collect();

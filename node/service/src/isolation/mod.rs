@@ -7,9 +7,11 @@
 //!
 //! - `readers`: which web server serves which path
 //! - `handover`: takes over data that belongs to the web server's user
+//! - `mounts`: lets the group's user write to storage that an admin has mounted
 //! - `scratch`: the group's own `/tmp`, and its PHP sessions
 
 mod handover;
+mod mounts;
 mod readers;
 pub(crate) mod scratch;
 
@@ -29,6 +31,7 @@ use crate::kind::StartMethod;
 use crate::launch::{Launch, Launcher};
 use handover::Handover;
 pub(crate) use handover::HandoverPhase;
+use mounts::MountedStorage;
 use readers::Readers;
 
 fn has_data(config: &GroupConfig) -> bool {
@@ -57,6 +60,33 @@ pub(crate) fn blocker(group: &GroupName, config: &GroupConfig) -> Option<String>
          directory: chmod -R g=u . && chown -R {id} .",
         unit.directory.join(path).display()
     ))
+}
+
+/// Returns why the service could not write to storage that is mounted at a path of `persist`. Does
+/// blocking I/O.
+pub(crate) fn unwritable_storage(group: &GroupName, config: &GroupConfig) -> Option<String> {
+    let is_static = config.site.is_some() && config.php_unit().is_none();
+    if !has_data(config) || is_static || !crate::systemd::runs_this_process() {
+        return None;
+    }
+    let name = user::service_user(group.as_str());
+    let id = user::id(&name).unwrap_or_else(|_| user::preferred_id(&name));
+    // What belongs to the web server's user is handed over.
+    let web_user = config.site.and_then(|_| user::id(site::web_user()).ok());
+    let users = Vec::from_iter([id].into_iter().chain(web_user));
+    let directory = GroupDirectory::new(&config.unit.directory, &config.unit.persist);
+    directory.outermost_persist_paths().find_map(|path| {
+        let storage = MountedStorage::open(&directory, path)?;
+        let path = directory.local_files().join(path).display().to_string();
+        match storage.is_closed_to(&users) {
+            Ok(false) => None,
+            Ok(true) => Some(format!(
+                "the service's user {name} cannot write to the storage at {path}. Run there, or on the file server in \
+                 that directory: chown -R {id}:{id} {path}. If the service only reads it, mount it read-only"
+            )),
+            Err(error) => Some(format!("cannot test whether {name} can write to {path}: {error}")),
+        }
+    })
 }
 
 /// Returns a path of `persist` that needs a handover, and whose owner root may not change, as on NFS.
@@ -167,6 +197,9 @@ impl Launcher {
             }
         }
         for persisted_path in directory.outermost_persist_paths() {
+            if let Some(storage) = MountedStorage::open(directory, persisted_path) {
+                storage.claim(owner)?;
+            }
             let readers = readers.of(persisted_path);
             for path in [persisted_path.clone(), database::directory_of(persisted_path)] {
                 let local_file = open_local(directory, &path);

@@ -12,7 +12,8 @@ use baton_api::client::ApiClient;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::fix::{Fix, ShellContext};
-use baton_api::problems::Problem;
+use baton_api::problems::{Problem, ProblemKind};
+use baton_api::request::PlanRequest;
 use baton_api::view::{MeshStatus, SiteView};
 use baton_api::wait::observe_until;
 use baton_base::collect::CollectTree as _;
@@ -128,7 +129,9 @@ pub async fn diagnose(
         return Ok(report);
     }
     let mut observations = Observations::collect_after_election(&context.client).await?;
-    report.sites = visit_sites(&context.client, &observations.status).await;
+    let (client, status) = (&context.client, &observations.status);
+    let (sites, split_data) = tokio::join!(visit_sites(client, status), split_data(client, status));
+    report.sites = sites;
     for (group, views) in &report.sites {
         observations.status.sites.entry(group.clone()).or_default().views.clone_from(views);
     }
@@ -142,6 +145,12 @@ pub async fn diagnose(
             .and_then(|earlier_problem| earlier_problem.since);
     }
     report.add(problems, reader);
+    match split_data {
+        Ok(problems) => report.add(problems, reader),
+        Err(failed) => {
+            report.advice.push(format!("shared storage was not tested: {}", failed.message))
+        }
+    }
     report.advice.extend(observations.status.caveats());
     report.advice.extend(balancer::http_checks(&observations));
     report.advice.extend(
@@ -151,6 +160,25 @@ pub async fn diagnose(
     report.advice.extend(servers::unclear_variables(&observations));
     report.advice.extend(servers::open_web_pages(&observations));
     Ok(report)
+}
+
+/// Finds servers that no longer share their uploads, as after a lost mount. Only a plan tests that,
+/// because the test writes to the storage.
+async fn split_data(client: &ApiClient, status: &MeshStatus) -> Result<Vec<Problem>, CommandError> {
+    let mut problems = Vec::new();
+    for group in status.groups.iter().filter(|group| {
+        let is_serving = status.leader.is_some() && group.version.is_some();
+        is_serving && group.members > 1 && !group.settings.persist.is_empty()
+    }) {
+        let name = group.name.parse().map_err(CommandError::error)?;
+        let plan = client.plan(&PlanRequest::new(name)).await?;
+        problems.extend(plan.problems_of(ProblemKind::SplitData).map(|problem| Problem {
+            subject: Some(group.name.clone()),
+            group: Some(group.name.clone()),
+            ..problem.clone()
+        }));
+    }
+    Ok(problems)
 }
 
 async fn visit_sites(client: &ApiClient, status: &MeshStatus) -> BTreeMap<String, Vec<SiteView>> {

@@ -56,6 +56,7 @@ fn each_ordinary_mistake_ends_with_its_cause() {
         run_on_laptop(&lab, &format!("baton deploy -g web {options}"), code)
     };
     assert!(deploy("", "", "", 2).contains("web has no server"));
+    assert!(run_on_laptop(&lab, "baton plan -g web", 2).contains("web has no server"));
     run_on_laptop(&lab, "baton server add web1 -g web --yes", 0);
 
     for (service, ready, symptom, cause) in MISTAKES {

@@ -197,6 +197,27 @@ fn second_server_gets_no_traffic_while_only_the_first_has_the_uploads() {
 }
 
 #[test]
+fn service_can_write_to_shared_storage_of_root_and_doctor_finds_a_lost_mount() {
+    let Some(lab) = start(&["web1", "web2", "web3"], "--persist uploads") else { return };
+    let (web, uploads) = (&lab["web1"], "/var/lib/baton-groups/web/uploads");
+    web.put_file("/root/shop/baton.toml", SERVICE);
+    web.output("mkdir -m 755 /mnt/shared/uploads && touch /mnt/shared/uploads/old");
+    for server in lab.servers() {
+        server.output(&format!("mkdir -p {uploads} && mount --bind /mnt/shared/uploads {uploads}"));
+    }
+    let deploy = |code| run_logged(web, "baton deploy ./shop -g web --version v1", code);
+    assert!(deploy(2).contains(&format!("baton-web cannot write to the storage at {uploads}")));
+
+    web.output("rm /mnt/shared/uploads/old");
+    deploy(0);
+    run_logged(web, "baton run -g web -- touch uploads/photo && baton doctor", 0);
+    lab["web2"].output("curl -sf localhost:8000/uploads/photo");
+
+    lab["web2"].output(&format!("umount {uploads}"));
+    assert!(run_logged(web, "baton doctor", 4).contains("uploads is not shared with web2"));
+}
+
+#[test]
 fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
     let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
     let web = &lab["web1"];
