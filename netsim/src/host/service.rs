@@ -304,10 +304,14 @@ impl ServiceInstance {
                 None
             }
             (ProcessStep::Ended, ProcessState::Ending(_)) => self.end("asked to"),
-            (
-                ProcessStep::Dies,
-                ProcessState::Running { .. } | ProcessState::Starting(_) | ProcessState::Ending(_),
-            ) => self.end("by itself"),
+            // As in the daemon, every start gets an answer.
+            (ProcessStep::Dies, ProcessState::Starting(release)) => {
+                self.process = ProcessState::None;
+                Some(ServiceEvent::StartFailed { release, reason: "by itself".to_owned() })
+            }
+            (ProcessStep::Dies, ProcessState::Running { .. } | ProcessState::Ending(_)) => {
+                self.end("by itself")
+            }
             (ProcessStep::Drained, _) if self.reports_connections => {
                 Some(ServiceEvent::Connections(Connections {
                     open: self.endless_connections(),

@@ -299,6 +299,9 @@ impl ServiceController {
                 ServiceState::Starting,
                 ServiceEvent::Started { release } | ServiceEvent::StartFailed { release, .. },
             ) if self.journal.installed != Some(*release) => {}
+            // This answers a `Stop` whose process had already ended, or had failed to start.
+            (ServiceState::Starting, ServiceEvent::Exited { .. })
+                if matches!(self.active.process, InstanceProcess::Starting { .. }) => {}
             (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {
                 drain.record_connections(*count)
             }

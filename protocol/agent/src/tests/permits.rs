@@ -596,6 +596,32 @@ fn crashes_of_green_count_and_those_of_blue_do_not() {
     }
 }
 
+/// The old process ends by itself while `Stop` is on its way, which the runtime then answers, too.
+#[test]
+fn late_answer_to_a_stop_is_no_failure_of_the_next_release() {
+    let mut holder = Holder::with_spec(None, parse("[files]").unwrap().spec.as_ref());
+    holder.assignment.has_activation = true;
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.run_seconds(1);
+    holder.grant();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    let report = |holder: &mut Holder, event| {
+        holder.handle(Input::Service(Slot::First.with_name(&web()), event));
+    };
+    let reason = "the check fails".to_owned();
+    report(&mut holder, ServiceEvent::StartFailed { release: Holder::old_release(), reason });
+    holder.persist_journal(1);
+    report(&mut holder, ServiceEvent::Exited { reason: "replaced".into() });
+    report(&mut holder, ServiceEvent::Started { release: Holder::new_release() });
+    holder.pass_probe();
+    assert!(!holder.has_failed());
+
+    report(&mut holder, ServiceEvent::Exited { reason: "code 1".into() });
+    assert!(holder.has_failed(), "the new release itself has ended");
+}
+
 #[test]
 fn files_are_proven_at_once_unless_something_observes_them() {
     let is_proven_at_once = |file: &str, may_skip, has_activation| {
