@@ -95,7 +95,12 @@ pub fn inherited_definition_path(directory: &Path) -> Option<PathBuf> {
 /// The directory has no `baton.toml`. It could then be anything, such as a home directory.
 pub fn current_project_has_build() -> Result<bool, CommandError> {
     let text = read_service_file(Path::new(".")).map_err(CommandError::refused)?.ok_or_else(|| {
-        CommandError::refused("the current directory has no baton.toml. To write one for the project in it: baton new. Or name a directory or a version: baton deploy --help")
+        let here = std::env::current_dir().unwrap_or_default();
+        let advice = match here.ancestors().find(|parent| parent.join(SERVICE_FILE).is_file()) {
+            Some(project) => format!("Run the command in {}, which has one", project.display()),
+            None => "To write one for the project in it: baton new".to_owned(),
+        };
+        CommandError::refused(format!("the current directory has no baton.toml. {advice}. Or name a directory or a version: baton deploy --help"))
     })?;
     Ok(service::parse(&text)
         .map_err(|error| CommandError::refused(format!("{SERVICE_FILE}: {error}")))?
