@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::{MeshName, NodeId};
+use baton_files::remove::remove_file_if_exists;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::token::{JoinToken, TokenError};
 
@@ -73,12 +74,7 @@ fn refresh_contacts(
 /// state of the new mesh.
 fn remove_state(data_dir: &Path) -> Result<(), JoinError> {
     let path = data_dir.join(STATE_FILE);
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(JoinError::State { path, error })
-        }
-        _ => Ok(()),
-    }
+    remove_file_if_exists(&path).map_err(|error| JoinError::State { path, error })
 }
 
 #[cfg(test)]

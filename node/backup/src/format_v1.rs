@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use baton_base::codec;
 use baton_base::id::{LogIndex, MeshId};
+use baton_files::remove::remove_file_if_exists;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
@@ -145,8 +146,6 @@ async fn stop_old_shim(dir: &Path, process_spec: ProcessSpec) -> Result<bool, Me
             tokio::time::timeout(process_spec.stop_timeout + SHIM_RESPONSE_TIMEOUT, exchange).await;
         result.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(io_error(&socket))?;
     }
-    match std::fs::remove_file(&record) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(&record)(error)),
-        _ => Ok(is_running),
-    }
+    remove_file_if_exists(&record).map_err(io_error(&record))?;
+    Ok(is_running)
 }

@@ -2,7 +2,7 @@
 //! directories and container images that become releases.
 //!
 //! - [`access`] creates all files and directories, [`file`] replaces files, and [`remove`] deletes
-//!   trees without crossing a [`mount`].
+//!   trees without crossing a [`mount`]. [`disk`] reads the free space.
 //! - [`text_file`] reads text files that admins have edited, and [`paths`] has the default paths.
 //! - [`walk`] lists a directory that is to be released, using its [`exclusions`] and [`stamp`]s.
 //!   [`runnable`] checks it against its `baton.toml`.
@@ -10,6 +10,7 @@
 //! - [`error`] has the error types.
 
 pub mod access;
+pub mod disk;
 pub mod engine;
 pub mod error;
 pub mod exclusions;

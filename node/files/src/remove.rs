@@ -27,6 +27,14 @@ pub struct EntriesByOwner {
     pub mounts: Vec<PathBuf>,
 }
 
+/// Removes a file or a symlink, and never a directory. A missing path is not an error.
+pub fn remove_file_if_exists(path: impl AsRef<Path>) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Removes a file or a whole tree. A missing path is not an error.
 ///
 /// # Errors

@@ -97,14 +97,12 @@ pub enum NetEvent {
     },
     /// A chunk was handed to the socket.
     BulkSent {
-        to: NodeId,
         /// Sender's number for the chunk.
         ticket: u64,
         wire_bytes: u32,
     },
     /// A chunk was canceled before it was sent.
     BulkDropped {
-        to: NodeId,
         /// Sender's number for the chunk.
         ticket: u64,
     },

@@ -137,7 +137,7 @@ pub(super) async fn run(
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(read_control(node, control_in, channels.clone(), admission.clone()));
     tasks.spawn(write_control(control_out, control));
-    tasks.spawn(write_bulk(node, bulk_out, bulk, canceled, channels.events.clone()));
+    tasks.spawn(write_bulk(bulk_out, bulk, canceled, channels.events.clone()));
     tasks.spawn(read_bulk(node, bulk_in, channels, admission));
     let first_result = tasks.join_next().await;
     tasks.abort_all();
@@ -285,7 +285,6 @@ async fn read_bulk(
 }
 
 async fn write_bulk(
-    to: NodeId,
     mut stream: WriteHalf<Stream>,
     mut queue: mpsc::Receiver<(u64, BulkFrame)>,
     canceled_tickets: Arc<Mutex<BTreeSet<u64>>>,
@@ -297,7 +296,7 @@ async fn write_bulk(
             let is_canceled =
                 canceled_tickets.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
             if is_canceled {
-                let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
+                let _ = events.send(NetEvent::BulkDropped { ticket }).await;
                 break;
             }
             // Written alone, the header would take a packet of its own and wake the receiver
@@ -318,7 +317,7 @@ async fn write_bulk(
         stream.write_all(&buffer).await?;
         stream.flush().await?;
         for (ticket, wire_bytes) in tickets {
-            let _ = events.send(NetEvent::BulkSent { to, ticket, wire_bytes }).await;
+            let _ = events.send(NetEvent::BulkSent { ticket, wire_bytes }).await;
         }
     }
     Ok(())

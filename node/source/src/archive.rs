@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use baton_api::exit::CommandError;
 use baton_api::view::format_bytes;
 use baton_files::access::{self, FileAccess};
+use baton_files::disk::free_bytes;
 use baton_files::walk::ENTRIES_MAX;
 use tar::EntryType;
 
@@ -187,11 +188,6 @@ fn check_room(path: &Path, bytes: u64) -> Result<(), CommandError> {
         )));
     }
     Ok(())
-}
-
-fn free_bytes(path: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(path)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Writes a layer of an image to `to` without its compression. Returns `false`, and writes nothing, if

@@ -13,6 +13,7 @@ use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::view::format_bytes;
 use baton_files::access::FileAccess;
+use baton_files::disk::free_bytes;
 use baton_files::runnable::SERVICE_FILE;
 
 /// Options that select an asset of a GitHub release, and give access to it.
@@ -110,8 +111,7 @@ fn unpack(archive: &Path, format: &ArchiveFormat) -> Result<PathBuf, CommandErro
 }
 
 fn check_disk_space(needed: u64) -> Result<(), CommandError> {
-    let disk = rustix::fs::statvfs(CHECKOUTS_DIR).map_err(CommandError::error)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let free = free_bytes(CHECKOUTS_DIR).map_err(CommandError::error)?;
     if needed <= free {
         return Ok(());
     }

@@ -14,6 +14,7 @@ use baton_api::view::format_bytes;
 use baton_base::backoff::Backoff;
 use baton_base::limits::RELEASE_BYTES_MAX;
 use baton_files::access::FileAccess;
+use baton_files::disk::free_bytes;
 use reqwest::header::{
     ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, IF_RANGE,
     LAST_MODIFIED, RANGE,
@@ -289,8 +290,7 @@ impl Download<'_> {
 }
 
 fn check_disk_space(part: &Path, needed: u64) -> Result<(), DownloadError> {
-    let disk = rustix::fs::statvfs(part).map_err(std::io::Error::from)?;
-    match disk.f_bavail.saturating_mul(disk.f_frsize) {
+    match free_bytes(part)? {
         free if free >= needed => Ok(()),
         free => Err(DownloadError::Refused(format!(
             "the disk is full: {} are needed, and {} are free",

@@ -38,14 +38,13 @@ impl Driver {
                 }
             }
             NetEvent::Control { from, bytes, .. } => Input::Control { from, frame: bytes },
-            NetEvent::BulkSent { ticket, wire_bytes, .. } => match self.uploads.finish_sent(ticket)
-            {
+            NetEvent::BulkSent { ticket, wire_bytes } => match self.uploads.finish_sent(ticket) {
                 Some(Upload { to, object, chunks }) => {
                     Input::Transfer(TransferEvent::Uploaded { to, object, chunks, wire_bytes })
                 }
                 None => return,
             },
-            NetEvent::BulkDropped { ticket, .. } => return self.handle_upload_failure(ticket),
+            NetEvent::BulkDropped { ticket } => return self.handle_upload_failure(ticket),
         };
         self.feed(input);
     }

@@ -2,13 +2,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
+use baton_files::disk::free_bytes;
 use baton_guard::request_counts::RequestCount;
 use baton_operations::events::event::EventKind;
 use baton_protocol::node::Node;
@@ -32,7 +32,7 @@ pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, A
     if local.is_voter {
         local.problems = Some(overview::status(&monitor).await?.problems);
     }
-    local.free_bytes = free_bytes(&monitor.node.data_dir);
+    local.free_bytes = free_bytes(&monitor.node.data_dir).ok().map(|bytes| bytes as f64);
     local.events = EventKind::ALL.map(|kind| (kind, monitor.events.count(kind))).into();
     local.deliveries = monitor.notifier.deliveries().clone();
     let mesh = status.mesh.clone().unwrap_or_default();
@@ -87,11 +87,6 @@ fn local_state(node: &Node, now: Instant) -> LocalState {
             .sum(),
         ..LocalState::default()
     }
-}
-
-fn free_bytes(directory: &Path) -> Option<f64> {
-    let disk = rustix::fs::statvfs(directory).ok()?;
-    Some(disk.f_bavail.saturating_mul(disk.f_frsize) as f64)
 }
 
 fn bool_value(flag: bool) -> f64 {

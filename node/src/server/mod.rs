@@ -26,6 +26,7 @@ use tokio::net::UnixListener;
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;
 use crate::reload::Reloader;
+use baton_files::remove::remove_file_if_exists;
 pub use endpoints::ApiEndpoint;
 use web_auth::WebAuth;
 
@@ -67,12 +68,7 @@ pub(crate) fn serve(
 ) -> Result<impl Future<Output = Result<(), ApiServerError>>, ApiServerError> {
     let socket_error = |cause| ApiServerError::Socket { path: socket.display().to_string(), cause };
     // The data directory is locked, so no other daemon listens here.
-    match std::fs::remove_file(&socket) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(socket_error(error));
-        }
-        _ => {}
-    }
+    remove_file_if_exists(&socket).map_err(socket_error)?;
     let listener = bind_for_owner(&socket).map_err(socket_error)?;
     let routes = routes::all().endpoints.into_router(state, "there is no such path");
     Ok(async move { axum::serve(listener, routes).await.map_err(ApiServerError::Stopped) })

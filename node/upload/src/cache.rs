@@ -16,6 +16,7 @@ use baton_api::exit::CommandError;
 use baton_api::view::format_bytes;
 use baton_base::id::{ChunkHash, KeyId};
 use baton_files::access::{self, FileAccess};
+use baton_files::disk::free_bytes;
 use baton_mesh::chunk::ChunkRef;
 
 /// Lies next to the groups' build caches. The `+` prevents a collision, because no group name can
@@ -201,9 +202,8 @@ impl UploadCache {
         } else {
             0
         };
-        let (needed, disk) =
-            (bytes.saturating_add(reserved_bytes), rustix::fs::statvfs(&self.directory)?);
-        match disk.f_bavail.saturating_mul(disk.f_frsize) {
+        let needed = bytes.saturating_add(reserved_bytes);
+        match free_bytes(&self.directory)? {
             free if free < needed => {
                 let (needed, free) = (format_bytes(needed), format_bytes(free));
                 let message =

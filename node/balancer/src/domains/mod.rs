@@ -20,6 +20,7 @@ use std::path::PathBuf;
 
 use baton_base::id::{GroupName, NodeId};
 use baton_document::domains::GroupDomains;
+use baton_files::remove::remove_file_if_exists;
 use baton_traffic::balancer::external::{ExternalBalancer, IpNetwork};
 use baton_traffic::site::domain::Domain;
 use serde::{Deserialize, Serialize};
@@ -75,12 +76,7 @@ impl SiteGrant {
     /// Deletes the grant for a group, which removes its site.
     pub fn remove(group: &GroupName) -> Result<(), String> {
         let path = Self::path(group);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(format!("{}: {error}", path.display()))
-            }
-            _ => Ok(()),
-        }
+        remove_file_if_exists(&path).map_err(|error| format!("{}: {error}", path.display()))
     }
 
     /// Returns the groups that have a grant.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use baton_agent::server_list::ServerList;
 use baton_base::id::GroupName;
+use baton_files::remove::remove_file_if_exists;
 use baton_traffic::balancer::ports::Ports;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -86,10 +87,7 @@ impl ManagedUpstream {
 
     /// Deletes the group's record, if there is one.
     pub fn remove(data_dir: &Path, group: &GroupName) -> io::Result<()> {
-        match fs::remove_file(Self::path(data_dir, group)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        remove_file_if_exists(Self::path(data_dir, group))
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use baton_api::context::ClientContext;
 use baton_api::view::format_bytes;
 use baton_base::id::GroupName;
+use baton_files::disk::free_bytes;
 use baton_files::remove;
 use baton_host::{build_caches, user};
 use ignore::WalkBuilder;
@@ -39,13 +40,11 @@ pub(super) fn enforce(context: &ClientContext, group: &GroupName) -> io::Result<
     let caches = home_caches
         .chain(ImageLayers::scratch_entries(group))
         .chain([install_dir.join(compiler_caches::DIRECTORY)]);
-    let Some(disk) =
-        [&home, &scratch].into_iter().find_map(|directory| rustix::fs::statvfs(directory).ok())
-    else {
+    let Ok(free) = free_bytes(&home).or_else(|_| free_bytes(&scratch)) else {
         return Ok(());
     };
     let sizes = caches.map(|cache| (disk_usage(&cache), cache)).collect();
-    for (size, cache) in caches_to_delete(sizes, disk.f_bavail.saturating_mul(disk.f_frsize)) {
+    for (size, cache) in caches_to_delete(sizes, free) {
         context.print_progress(|| {
             let (cache, size) = (cache.display(), format_bytes(size));
             format!(

@@ -42,12 +42,6 @@ pub struct ContainerConfig {
 }
 
 impl ContainerConfig {
-    pub fn new(engine: ContainerEngine) -> Self {
-        let (name, network, ip, user, memory, cpus) = Default::default();
-        let (aliases, ports, volumes, arguments) = Default::default();
-        Self { engine, name, network, ip, aliases, ports, volumes, user, memory, cpus, arguments }
-    }
-
     /// Whether the containers share the network of the server.
     pub fn has_host_network(&self) -> bool {
         self.network.as_deref() == Some("host")
@@ -146,7 +140,7 @@ mod tests {
 
     #[test]
     fn published_port_maps_to_the_container_port() {
-        let mut config = ContainerConfig::new(ContainerEngine::Docker);
+        let mut config: ContainerConfig = toml::from_str("engine = 'docker'").unwrap();
         assert_eq!(config.for_port("8001", Some("80".into())).container_port(8001), 80);
         config.ports =
             ["8001:53/udp", "9000:90", "[::1]:${port}:3000/tcp"].map(String::from).into();

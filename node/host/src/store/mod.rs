@@ -18,7 +18,7 @@
 //! - [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
 //! - [`Store::check`], [`Store::scrub`]: find damage in a staged release
 //! - [`copy_release`]: copy a release's files out of the store
-//! - [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
+//! - [`Store::set_current`], [`Store::retire`]: choose what runs, and remove releases
 
 mod archives;
 mod assets;
@@ -119,7 +119,7 @@ pub struct Store {
 struct State {
     staged: BTreeMap<ReleaseId, StagedRelease>,
     /// Releases that were packed or imported here, and have not yet appeared in a `keep` argument
-    /// of [`Store::retain`]. Its caller may not know about them yet, so they must not be removed.
+    /// of [`Store::retire`]. Its caller may not know about them yet, so they must not be removed.
     unacknowledged: BTreeSet<ReleaseId>,
     /// Staged releases in which a check has found damage.
     damaged: BTreeSet<ReleaseId>,

@@ -188,7 +188,7 @@ impl Store {
         let known_header = find_known_version(&file.header, known_releases, &file.path)?;
         let signed = known_header.unwrap_or(&file.signed).clone();
         let release = signed.id();
-        // Otherwise a concurrent `retain` could remove the release halfway through.
+        // Otherwise a concurrent `retire` could remove the release halfway through.
         self.state().unacknowledged.insert(release);
         let was_staged = self.fill_from(&mut file, &signed, has_unit, find_chunk);
         if was_staged.is_err() {

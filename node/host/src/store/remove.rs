@@ -21,15 +21,10 @@ impl Store {
     /// A release that a group's symlink points to is always kept. A release that was packed here is
     /// kept until it has appeared in `keep` once, because the caller may not know about it yet.
     ///
+    /// The files of complete releases stay in the trash until [`Self::purge`].
+    ///
     /// # Errors
     /// A directory cannot be moved or removed. The releases before it have been removed.
-    pub fn retain(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
-        let removed = self.retire(keep);
-        self.purge().and(removed)
-    }
-
-    /// Like [`Self::retain`], but the files of complete releases stay in the trash until
-    /// [`Self::purge`].
     pub fn retire(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
         let pinned = self.pinned_releases()?;
         let mut removed = self.removable_releases(keep, &pinned);
@@ -103,7 +98,7 @@ impl Store {
         })
     }
 
-    /// Lets the next [`Self::retain`] remove a release that was packed here and then rejected.
+    /// Lets the next [`Self::retire`] remove a release that was packed here and then rejected.
     pub fn forget_packed(&self, release: ReleaseId) {
         self.state().unacknowledged.remove(&release);
     }

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ServiceName;
+use baton_files::disk::free_bytes;
 use baton_mesh::swarm::Bitmap;
 use baton_release::dedup::{self, ChunkLocation};
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -239,8 +240,7 @@ impl Store {
     /// Returns the disk space that is available to this user.
     pub fn free_bytes(&self) -> Result<u64, StoreError> {
         let root = &self.layout.root;
-        let disk = rustix::fs::statvfs(root).at("ask for the free space of", root)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        free_bytes(root).at("ask for the free space of", root)
     }
 }
 

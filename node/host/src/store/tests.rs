@@ -438,6 +438,14 @@ fn unwanted_partial_release_is_removed_and_can_be_restarted() {
     assert_eq!(transfer(&from, &to, &packed.signed).resumed_bytes, 0);
 }
 
+impl Store {
+    /// Retires all releases but those in `keep`, and empties the trash.
+    pub(super) fn retain(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
+        let removed = self.retire(keep);
+        self.purge().and(removed)
+    }
+}
+
 #[test]
 fn packed_release_is_retained_until_it_has_appeared_in_keep() {
     let (source, a) = (temp(), temp());

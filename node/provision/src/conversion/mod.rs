@@ -10,6 +10,7 @@ mod unit;
 
 use std::path::{Path, PathBuf};
 
+use crate::provisioning::change::delete;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::systemctl::systemctl;
@@ -425,13 +426,4 @@ fn write(access: FileAccess, file: &Path, text: &str) -> Result<(), String> {
         .ensure_directory(file.with_file_name(""))
         .map_err(|error| format!("{}: {error}", file.display()))?;
     write_atomically_with(access, file, text.as_bytes()).map_err(|error| error.to_string())
-}
-
-fn delete(file: &Path) -> Result<(), String> {
-    match std::fs::remove_file(file) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(format!("{}: {error}", file.display()))
-        }
-        _ => Ok(()),
-    }
 }

@@ -18,6 +18,7 @@ use baton_base::text::shorten;
 use baton_files::access::{FileAccess, temporary_file};
 use baton_files::file::{AtomicWriter, replace};
 use baton_files::paths::DEFAULT_CONFIG;
+use baton_files::remove::remove_file_if_exists;
 use baton_host::nginx::custom_directives::CustomDirectives;
 use baton_host::nginx::site_rules::SiteIncludes;
 use baton_host::nginx::{binary, limits, private_files};
@@ -393,11 +394,8 @@ fn load_site(path: &Path) -> Result<(), String> {
 }
 
 /// Deletes a file, if it is there.
-pub(super) fn delete(file: &Path) -> Result<(), String> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(path_error(file)(error)),
-        _ => Ok(()),
-    }
+pub(crate) fn delete(file: &Path) -> Result<(), String> {
+    remove_file_if_exists(file).map_err(path_error(file))
 }
 
 pub(super) fn path_error(path: &Path) -> impl Fn(io::Error) -> String + use<> {

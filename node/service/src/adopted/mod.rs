@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::ReleaseId;
+use baton_files::remove::remove_file_if_exists;
 
 use crate::directory::{GroupDirectory, persist};
 use baton_files::access::FileAccess;
@@ -72,10 +73,7 @@ impl AdoptionRecord {
     }
 
     pub fn remove(dir: &Path) -> io::Result<()> {
-        match std::fs::remove_file(dir.join(RECORD_FILE)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        remove_file_if_exists(dir.join(RECORD_FILE))
     }
 }
 

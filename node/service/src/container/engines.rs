@@ -7,6 +7,7 @@ use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
+use baton_files::disk::free_bytes;
 use tokio::runtime::Handle;
 
 use baton_files::engine::ContainerEngine;
@@ -43,13 +44,12 @@ impl ContainerEngines {
         let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
         for (engine, runtime) in &self.runtimes {
             let path = runtime.block_on(engine.storage_directory()).unwrap_or_default();
-            let Ok(disk) = rustix::fs::statvfs(&path) else {
+            let Ok(available) = free_bytes(&path) else {
                 tracing::warn!(%engine, "the engine does not answer, so its free space is not checked");
                 continue;
             };
             let needed = IMAGE_COPIES * size
                 + if device(&path) == device(store.root()) { bytes_to_fetch } else { 0 };
-            let available = disk.f_bavail.saturating_mul(disk.f_frsize);
             if needed > available {
                 return Err(StoreError::NoSpace { path, needed, available });
             }

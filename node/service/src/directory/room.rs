@@ -1,15 +1,14 @@
 //! Checks that the next view (the copy of a release that the group's directory shows) fits on the
 //! disk, before any server switches to it.
 
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use baton_agent::service::RoomFailure;
 use baton_api::view::format_bytes;
 use baton_base::id::ReleaseId;
+use baton_files::disk::free_bytes;
 use baton_release::manifest::{Manifest, ManifestEntry};
-use rustix::fs::statvfs;
 
 use super::cleanup::CleanupPhase;
 use super::locked::View;
@@ -39,10 +38,8 @@ impl GroupDirectory {
         // `blocks` counts units of 512 bytes, without the holes.
         let needed: u64 = files.map(|file| file.blocks() * 512).sum();
         let disk = self.views.ancestors().find(|path| path.exists()).unwrap_or(&self.views);
-        let free_bytes =
-            || io::Result::Ok(statvfs(disk).map(|it| it.f_bavail.saturating_mul(it.f_frsize))?);
         let make_room = || {
-            if free_bytes()? < needed && current_manifest.is_some() {
+            if free_bytes(disk)? < needed && current_manifest.is_some() {
                 let locked = self.lock()?;
                 locked.clean_up(
                     View { number: locked.next_number()?, release },
@@ -50,7 +47,7 @@ impl GroupDirectory {
                     CleanupPhase::NoRoom,
                 );
             }
-            Ok((free_bytes()?, disk.metadata()?.dev() == tree.metadata()?.dev()))
+            Ok((free_bytes(disk)?, disk.metadata()?.dev() == tree.metadata()?.dev()))
         };
         match make_room().map_err(self.error_context())? {
             (free, _) if free >= needed => Ok(()),

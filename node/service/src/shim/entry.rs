@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use baton_files::remove::remove_file_if_exists;
 use baton_host::kernel;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::setsid;
@@ -241,10 +242,7 @@ fn socket_inode(dir: &Path) -> Option<u64> {
 /// Binds the socket through the directory's descriptor, because a socket path is limited to 107
 /// bytes.
 fn bind(dir: &Path) -> io::Result<UnixListener> {
-    match fs::remove_file(dir.join(SOCKET_FILE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_file_if_exists(dir.join(SOCKET_FILE))?;
     let handle = File::open(dir)?;
     let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", handle.as_raw_fd());
     let listener = UnixListener::bind(path)?;

@@ -14,6 +14,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::slot::ServerName;
 use baton_base::time::Instant;
+use baton_files::disk::free_bytes;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
 use baton_rollout::group::state::{Group, MemberState};
@@ -206,7 +207,7 @@ impl SelfCheck {
                 &self.config
             )
         );
-        let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
+        let disk_free_bytes = free_bytes(&self.config.data_dir).ok();
         // A unit stays adopted if an admin only deletes it from `node.toml`.
         let (mounted_links, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted_groups);
         for group in &self.all_groups {
@@ -226,7 +227,6 @@ impl SelfCheck {
         });
         let (config, groups, setup, scrub) =
             (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrub);
-        let disk_free_bytes = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let (mut partial_health, (alarmed_groups, services)) =
             (self.partial_health, self.alarmed_groups);
         let disk_results = tokio::task::spawn_blocking(move || {

@@ -10,6 +10,7 @@ use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
+use baton_files::disk::free_bytes;
 use baton_operations::monitor::machine::FULL_BELOW_BYTES;
 
 /// Files that only the daemon's user may read.
@@ -81,8 +82,7 @@ pub fn check_daemon(context: &ClientContext) -> Result<Option<Problem>, CommandE
 }
 
 fn is_disk_full(directory: &Path) -> bool {
-    rustix::fs::statvfs(directory)
-        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BELOW_BYTES)
+    free_bytes(directory).is_ok_and(|free| free < FULL_BELOW_BYTES)
 }
 
 #[cfg(test)]

@@ -73,7 +73,6 @@ commands! {
     deploy(version, group) => "baton deploy {version} -g {group}",
     deploy_project(group) => "baton deploy -g {group}",
     doctor() => "baton doctor",
-    drain(server) => "baton drain {server}",
     drop_balancer(group) => "baton group create {group} --balancer none",
     end_quarantine(server, group) => "baton server quarantine {server} -g {group} --end",
     end_suspension(kind, group) => "baton group {kind} {group} --end",

@@ -300,6 +300,15 @@ fn service_changes_with_the_document_or_not_at_all() {
 }
 
 #[test]
+fn change_that_nobody_has_previewed_takes_no_domain_of_another_group() {
+    let mesh = TestCluster::with_shop();
+    let blog = |domain| read(&format!("name = 'blog'\nbalancers = 'n1'\ndomains = '{domain}'"));
+    assert_eq!(mesh.cluster.check_unconfirmed(&blog("blog.example")), Ok(()));
+    let refusal = mesh.cluster.check_unconfirmed(&blog("shop.example")).unwrap_err().to_string();
+    assert!(refusal.contains("baton group set blog --domain shop.example"), "{refusal}");
+}
+
+#[test]
 fn change_that_nobody_has_previewed_moves_no_port_in_use() {
     let mesh = TestCluster::with_shop();
     let mut document = read(SHOP);

@@ -11,11 +11,6 @@ use baton_mesh::trust::certificate::{SignedGrant, TokenGrant};
 const TOKENS_MAX: usize = 1_000;
 
 impl ClusterState {
-    /// Returns the token with this public key.
-    pub fn token(&self, token: KeyId) -> Option<&KnownToken> {
-        self.tokens.get(&token)
-    }
-
     /// Returns the tokens that were announced or used, with their public keys.
     pub fn tokens(&self) -> impl Iterator<Item = (KeyId, &KnownToken)> {
         self.tokens.iter().map(|(token, known_token)| (*token, known_token))

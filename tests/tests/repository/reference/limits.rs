@@ -121,6 +121,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/service/src/output/mod.rs", "LINE_BYTES_MAX", Bytes, "length of a line that `baton logs` sends through the mesh"),
         ("node/src/monitor/service_logs.rs", "CONCURRENT_READS_MAX", Count, "requests of `baton logs` that a server answers at once"),
         ("node/upload/src/cache.rs", "CACHE_BYTES_MAX", Bytes, "chunks of uploads from laptops that stay for more than an hour"),
+        ("node/api/src/request_stream.rs", "PROGRESS_TIMEOUT", Seconds, "wait for the next 64 KiB of an upload"),
         ("node/src/http.rs", "CONNECTIONS_MAX", Count, "connections to the web page, and to the metrics"),
         ("node/src/server/web_auth.rs", "SECRETS_MAX", Count, "people who are signed in to the web page"),
         ("node/host/src/nginx/workers.rs", "RELOAD_TIMEOUT", Seconds, "wait for a reload of nginx"),

@@ -1,5 +1,6 @@
 //! Projects with a Dockerfile, deployed from a laptop that has no container engine.
 
+use crate::laptop::assert_contains_all;
 use baton_tests::client::LoadClient;
 use baton_tests::lab::{Lab, LabImage, LabServer};
 
@@ -62,11 +63,6 @@ pub(crate) fn put_project(lab: &Lab) {
         ),
     ];
     files.into_iter().for_each(|(path, text)| lab["laptop"].put_in_project(path, text));
-}
-
-#[track_caller]
-fn assert_contains_all(text: &str, parts: &[&str]) {
-    assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }
 
 /// Fetches `path` from both servers, and returns the two bodies, separated by a space.

@@ -8,6 +8,7 @@ mod rollouts;
 
 use std::process::Command;
 
+use crate::groups::run_logged;
 use baton_tests::binaries::run;
 use baton_tests::lab::{Lab, LabImage, LabServer};
 
@@ -38,15 +39,6 @@ fn start(system: LabImage, names: &[&str]) -> Option<Lab> {
     lab.form_mesh();
     set_up_names_and_certificate(&lab);
     Some(lab)
-}
-
-/// Runs a shell command, prints it with its output, and returns the output. The command must exit
-/// with `code`.
-#[track_caller]
-fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
-    let output = server.shell(&format!("({line}) 2>&1")).assert_code(code).stdout;
-    println!("$ {line}\n{output}");
-    output
 }
 
 /// Creates a group with a short `--min-healthy`.

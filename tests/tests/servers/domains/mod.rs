@@ -6,6 +6,7 @@ mod pairs;
 
 use std::time::Duration;
 
+use crate::laptop::assert_contains_all;
 use baton_tests::guide::command;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, LabServer};
@@ -91,9 +92,4 @@ fn wait_for(lab: &Lab, line: &str) {
         std::thread::sleep(Duration::from_millis(500));
         (lab[LAPTOP].run_as_user(line).code == 0).then_some(())
     });
-}
-
-#[track_caller]
-fn assert_contains_all(text: &str, parts: &[&str]) {
-    assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }

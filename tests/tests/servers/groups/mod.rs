@@ -55,7 +55,7 @@ fn env_value(server: &LabServer, name: &str) -> String {
 /// Runs a shell command, prints it with its output, and returns the output. The command must exit
 /// with `code`.
 #[track_caller]
-fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
+pub(crate) fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
     let output = server.shell(&format!("({line}) 2>&1")).assert_code(code).stdout;
     println!("$ {line}\n{output}");
     output

@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
+use baton_files::disk::free_bytes;
 use jiff::Timestamp;
 
 use crate::container::inspection::ContainerInfo;
@@ -86,8 +87,7 @@ impl PendingCopy {
             .iter()
             .rev()
             .try_for_each(|parent| FileAccess::Private.ensure_directory(parent))?;
-        let disk = rustix::fs::statvfs(&self.staging)?;
-        if size > disk.f_bavail.saturating_mul(disk.f_frsize) / 2 {
+        if size > free_bytes(&self.staging)? / 2 {
             self.skip_reason = Some(SkipReason::DiskSpace);
             return Ok(());
         }

@@ -6,6 +6,7 @@
 use std::io;
 
 use baton_base::slot::Slot;
+use baton_files::remove::remove_file_if_exists;
 
 use super::UnitSupervisor;
 use crate::container::rescue;
@@ -140,11 +141,6 @@ impl UnitSupervisor {
 
     pub(super) fn remove_state_file(&self, name: &str) -> Result<(), SystemdError> {
         let path = self.dir.join(name);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(SystemdError::File(path, error))
-            }
-            _ => Ok(()),
-        }
+        remove_file_if_exists(&path).map_err(|error| SystemdError::File(path, error))
     }
 }
