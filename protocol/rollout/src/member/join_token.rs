@@ -86,7 +86,7 @@ mod tests {
             ClusterCommand::AnnounceToken { grant: token.signed_grant(), person: String::new() };
         mesh.submit_ok(1, announce.clone());
         assert_eq!(mesh.join(21, &token), Ok(()));
-        assert_eq!(mesh.cluster.token(id(20)).unwrap().admitted_count, 1);
+        assert_eq!(mesh.cluster.tokens[&id(20)].admitted_count, 1);
         withdraw(&mut mesh, 20);
         mesh.submit_ok(2, announce);
         assert_eq!(mesh.join(22, &token), Err(CommandRejection::TokenWithdrawn));
