@@ -37,7 +37,7 @@ pub struct MaintenanceView {
     pub reboots: bool,
     /// Current state.
     pub state: MaintenanceState,
-    /// Whether a service still gets new requests after its `drain.timeout`.
+    /// Whether a service still gets new requests after its `drain.timeout`. In the status, also whether the services are not ready five minutes after the work.
     pub overdue: bool,
     /// Obstacle that the maintenance waits for, connections that its drain has left open, or the reason of its failure. Only the
     /// leader knows most of these.
@@ -45,6 +45,12 @@ pub struct MaintenanceView {
 }
 
 impl MaintenanceView {
+    /// Returns whether the server stays out of service until a person acts.
+    pub fn is_stuck(&self) -> bool {
+        self.state == MaintenanceState::Failed
+            || (self.state == MaintenanceState::Returning && self.overdue)
+    }
+
     /// Returns whether the work replaces baton itself.
     pub fn is_upgrade(&self) -> bool {
         self.kind == Some(MaintenanceKind::Upgrade)

@@ -29,12 +29,16 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
                 "then delete /var/lib/baton there. The original takes its place again by itself",
             ))
     });
-    let failed_maintenance = status
-        .maintenance
-        .iter()
-        .filter(|maintenance| maintenance.state == MaintenanceState::Failed);
-    let maintenance_problems = failed_maintenance.map(|maintenance| {
-        ProblemKind::Maintenance.with_message(maintenance).on_server(&maintenance.node)
+    let maintenance_problems = status.maintenance.iter().filter(|it| it.is_stuck()).map(|work| {
+        match work.state {
+            MaintenanceState::Failed => {
+                ProblemKind::Maintenance.with_message(work).on_server(&work.node)
+            }
+            // No event announces this, and the problems of a server in maintenance are not announced either.
+            _ => ProblemKind::Service.with_message(work).with_topic(&work.node).with_fix(
+                Fix::manual("repair the service there. The server then returns by itself"),
+            ),
+        }
     });
     quorum_problem(observations)
         .into_iter()
@@ -128,6 +132,19 @@ mod tests {
             on web2: systemctl start baton
             if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was removed: stop its daemon, delete /var/lib/baton, and add it again
             otherwise, if they are lost for good, on web1: baton recover
+        ");
+    }
+
+    #[test]
+    fn server_that_does_not_return_from_its_maintenance_is_a_problem() {
+        let mut observations = three_servers();
+        let work = serde_json::json!({"node": "web2", "work": "reboot", "state": "returning", "reason": "llm: not ready"});
+        observations.status.maintenance = vec![baton_sparse::from_value(work)];
+        assert_eq!(check(&observations), []);
+        observations.status.maintenance[0].overdue = true;
+        insta::assert_snapshot!(text(&check(&observations)[0]), @"
+        web2 returns from its maintenance (reboot): llm: not ready
+            repair the service there. The server then returns by itself
         ");
     }
 

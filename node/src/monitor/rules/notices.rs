@@ -225,9 +225,8 @@ impl Notices {
                 release.service, release.version, release.spread
             ));
         }
-        let mut open_maintenance = Vec::from_iter(
-            status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed),
-        );
+        let mut open_maintenance =
+            Vec::from_iter(status.maintenance.iter().filter(|work| !work.is_stuck()));
         // Many servers may wait for the same reason, so they share one notice.
         while let Some(first) = open_maintenance.first().copied() {
             let is_similar = |work: &mut &baton_api::view::MaintenanceView| {

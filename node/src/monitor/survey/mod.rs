@@ -7,6 +7,7 @@
 
 mod followers;
 mod problem_events;
+mod returns;
 mod rounds;
 mod sites;
 
@@ -35,6 +36,7 @@ pub(super) struct Survey {
     /// The local setup of each server, which an admin needs to replace a dead server.
     #[serde(rename = "local_setups")]
     server_setups: BTreeMap<String, LocalSetup>,
+    returns: returns::Returns,
     tracker: ProblemTracker<Problem>,
     /// The latest problem events. Each node adds the ones that it lacks to its event log.
     #[serde(rename = "news")]
@@ -88,7 +90,8 @@ impl Survey {
             .retain(|server, setup| members.contains(server) && *setup != LocalSetup::default());
     }
 
-    fn observations(&self, status: MeshStatus) -> Observations {
+    fn observations(&self, mut status: MeshStatus) -> Observations {
+        self.returns.mark_overdue(&mut status.maintenance);
         let status = MeshStatus {
             sites: self.sites.clone(),
             lost_followers: self.followers.lost_followers(),

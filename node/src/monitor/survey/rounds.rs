@@ -147,7 +147,9 @@ impl SurveySchedule {
             }
         }
         self.visits.run_due(&monitor.node, &status_before, &mut survey).await;
-        let observations = survey.observations(local_status(monitor).await?);
+        let status = local_status(monitor).await?;
+        survey.returns.observe(clock::wall(), &status.maintenance);
+        let observations = survey.observations(status);
         let current_problems = observations.find_problems(|_| true);
         self.has_problems =
             current_problems.iter().any(|problem| problem.kind != ProblemKind::Voters);
