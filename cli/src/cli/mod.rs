@@ -52,6 +52,7 @@ enum Command {
     /// Show what a deployment would do, without changing anything.
     ///
     /// Takes everything that `baton deploy` takes. Ends with exit code 2 if the deployment would be refused.
+    /// A laptop uploads the files for it, and the deployment need not send them again.
     ///
     /// Example:  baton plan ./build -g web
     Plan(deploy::Arguments),

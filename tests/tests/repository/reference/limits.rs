@@ -175,7 +175,10 @@ fn format_value(value: u64, unit: Unit) -> String {
         ],
         Seconds => &[(86_400, " days"), (60, " minutes"), (1, " s")],
     };
-    let (step, name) = steps.iter().find(|(step, _)| value.is_multiple_of(*step)).unwrap();
+    let (step, name) = steps
+        .iter()
+        .find(|(step, name)| value.is_multiple_of(*step) && (value > *step || *name != " minutes"))
+        .unwrap();
     let digits = (value / step).to_string().into_bytes();
     let groups: Vec<_> = digits.rchunks(3).rev().map(String::from_utf8_lossy).collect();
     groups.join(",") + name

@@ -46,6 +46,8 @@ fn readme_setup_upgrades_and_downgrades_without_a_failed_request() {
         laptop.copy_file(package, "/srv/baton.deb");
         laptop.output("chmod a+r /srv/baton.deb");
         laptop.run_as_user("baton upgrade /srv/baton.deb").assert_code(0);
+        // A laptop needs the release of its servers.
+        laptop.install_package(package);
         assert!(lb1.output("baton --version").contains(baton_version));
         web1.wait_for("baton status | grep '^All is well (to check'");
         let output = deploy(version);
