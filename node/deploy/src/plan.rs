@@ -207,7 +207,9 @@ pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), Com
     if options.canary.is_some() {
         problem::stop(plan.problems_of(ProblemKind::Canary))?;
     }
-    problem::stop(&missing_servers(plan))?;
+    if let Some(problem) = missing_servers(plan) {
+        return Err(CommandError::refused(problem::describe(&problem)));
+    }
     match (plan.limit, plan.describe_blockers()) {
         (None, Some(reason)) => Err(CommandError::refused(reason)),
         _ => Ok(()),
