@@ -49,8 +49,9 @@ impl MountedStorage {
 
     /// Returns whether none of `users` can write here, even after [`Self::claim`].
     pub(super) fn is_closed_to(&self, users: &[u32]) -> io::Result<bool> {
-        // A unit may have further groups, and the group's bits also stand for an ACL.
-        if self.0.file().metadata()?.mode() & 0o020 != 0 || self.is_unclaimed() {
+        // The unit may have the storage's group as a further one, unless that is root's.
+        let metadata = self.0.file().metadata()?;
+        if (metadata.mode() & 0o020 != 0 && metadata.gid() != 0) || self.is_unclaimed() {
             return Ok(false);
         }
         for user in users {

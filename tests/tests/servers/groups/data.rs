@@ -201,12 +201,15 @@ fn service_can_write_to_shared_storage_of_root_and_doctor_finds_a_lost_mount() {
     let Some(lab) = start(&["web1", "web2", "web3"], "--persist uploads") else { return };
     let (web, uploads) = (&lab["web1"], "/var/lib/baton-groups/web/uploads");
     web.put_file("/root/shop/baton.toml", SERVICE);
-    web.output("mkdir -m 755 /mnt/shared/uploads && touch /mnt/shared/uploads/old");
+    web.output("mkdir /mnt/shared/uploads && touch /mnt/shared/uploads/old");
     for server in lab.servers() {
         server.output(&format!("mkdir -p {uploads} && mount --bind /mnt/shared/uploads {uploads}"));
     }
     let deploy = |code| run_logged(web, "baton deploy ./shop -g web --version v1", code);
-    assert!(deploy(2).contains(&format!("baton-web cannot write to the storage at {uploads}")));
+    for mode in [775, 755] {
+        web.output(&format!("chmod {mode} /mnt/shared/uploads"));
+        assert!(deploy(2).contains(&format!("baton-web cannot write to the storage at {uploads}")));
+    }
 
     web.output("rm /mnt/shared/uploads/old");
     deploy(0);
