@@ -55,7 +55,10 @@ async fn check_sites(
             site_check::SiteCheckResult::Broken(problem) => {
                 let groups = globals.client().groups().await?;
                 let group = groups.iter().find(|group| Some(&group.name) == problem.group.as_ref());
-                let problem = group.and_then(|group| site_check::unless_intended(problem, group));
+                let problem = match group {
+                    Some(group) => site_check::unless_intended(problem, group),
+                    None => Some(problem),
+                };
                 report.add(Vec::from_iter(problem), shell::context())
             }
             site_check::SiteCheckResult::Unknown(warning) => report.advice.push(warning),
