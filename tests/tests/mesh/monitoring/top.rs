@@ -51,7 +51,8 @@ fn top_follows_a_rollout_confirms_commands_and_restores_the_terminal() {
     mesh.cli(0, &["group", "set", "web", "--stages", "30,100", "--soak", "1h"]).assert_code(0);
     mesh.cli(0, &["deploy", &mesh.release("v2", ""), "-g", "web", "--version", "v2", "--no-wait"])
         .assert_code(0);
-    terminal.wait_for_text("1 of 3 done; stage 1 of 2; waiting for the end of the soak");
+    terminal
+        .wait_for_text("1 of 3 done; stage 1 of 2; waiting for the end of the soak (--soak), in ");
     terminal.wait_for_text("0 restarts");
     terminal.tmux("send-keys a");
     terminal.wait_for_text("Abort the rollout of v2 on web?");
