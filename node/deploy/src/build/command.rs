@@ -17,6 +17,7 @@ use baton_api::wall_clock::unix_time;
 use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::{build_caches, user};
+use baton_service::directory::GroupDirectory;
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE_DIRECTORY: &str = "baton";
@@ -136,7 +137,8 @@ impl<'a> BuildSandbox<'a> {
     ) -> Result<BTreeMap<String, String>, CommandError> {
         let (job, mut script) = (self.job, SCRIPT.to_owned());
         let mut settings = Vec::from_iter(SANDBOX_SETTINGS.map(str::to_owned));
-        settings.extend(self.confinement().into_iter().chain(self.build_settings(files)));
+        settings.extend(self.confinement().into_iter().chain(self.build_settings()));
+        settings.extend(self.mount("BindPaths", files));
         if step == BuildStep::Build {
             let relative_link_actions = if self.runtimes.is_some() { MAKE_RELATIVE } else { "" };
             script = format!(
@@ -173,17 +175,26 @@ impl<'a> BuildSandbox<'a> {
             // of sockets.
             "RestrictAddressFamilies=AF_UNIX".to_owned(),
             "Environment=HOME=/tmp".to_owned(),
-            format!(
-                "BindReadOnlyPaths={}:{}",
-                self.job.checkout.display(),
-                self.directory.display()
-            ),
         ];
         SANDBOX_SETTINGS
             .map(str::to_owned)
             .into_iter()
             .chain(self.confinement())
             .chain(extra_settings)
+            .chain(self.mount("BindReadOnlyPaths", self.job.checkout))
+            .collect()
+    }
+
+    /// Returns the settings that show `files` at the service's directory, by the setting `bind`.
+    fn mount(&self, bind: &str, files: &Path) -> Vec<String> {
+        // The directory of a site is a link into its views. Those are closed to the build's user, and a
+        // rollback may switch them during the build, so an empty file system takes their place.
+        let is_link = GroupDirectory::new(self.directory, &[]).is_link();
+        let view = self.directory.read_link().ok().filter(|_| is_link);
+        let views = view.as_deref().and_then(Path::parent);
+        let target = view.as_deref().unwrap_or(self.directory);
+        (views.map(|views| format!("TemporaryFileSystem={}:ro", views.display())).into_iter())
+            .chain([format!("{bind}={}:{}", files.display(), target.display())])
             .collect()
     }
 
@@ -199,8 +210,8 @@ impl<'a> BuildSandbox<'a> {
     }
 
     /// Returns the settings that differ from build to build.
-    fn build_settings(&self, files: &Path) -> [String; 5] {
-        let (home, directory) = (self.home(), self.directory.display());
+    fn build_settings(&self) -> [String; 4] {
+        let home = self.home();
         [
             format!("CacheDirectory={CACHE_DIRECTORY}/{}", self.job.group),
             format!("Environment=HOME={}", home.display()),
@@ -210,7 +221,6 @@ impl<'a> BuildSandbox<'a> {
             // Python then writes bytecode that stays valid on other servers, where the files have
             // other times.
             format!("Environment=SOURCE_DATE_EPOCH={}", unix_time().as_secs()),
-            format!("BindPaths={}:{directory}", files.display()),
         ]
     }
 
