@@ -91,13 +91,35 @@ pub struct PlanRequest {
     pub directory: Option<PathBuf>,
     /// Service of the directory's release; without it, the one that `baton.toml` names.
     pub service: Option<ServiceName>,
+    /// Version of the directory's release. If that version exists, the files must be the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// Whether the directory has no `baton.toml`, and is released as plain files. It needs `service`.
+    #[serde(default, rename = "is_plain")]
+    #[cfg_attr(feature = "schemas", schemars(with = "bool"))]
+    pub source_kind: SourceKind,
+    /// Upload from a laptop whose files stand for those in `directory`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub upload: Option<ChunkHash>,
 }
 
 impl PlanRequest {
     /// Plans for an unspecified new release.
     pub fn new(group: GroupName) -> Self {
         let (allow_downtime, canary, release, directory, service) = Default::default();
-        Self { group, allow_downtime, canary, release, directory, service }
+        let (version, source_kind, upload) = Default::default();
+        Self {
+            group,
+            allow_downtime,
+            canary,
+            release,
+            directory,
+            service,
+            version,
+            source_kind,
+            upload,
+        }
     }
 }
 

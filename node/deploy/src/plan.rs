@@ -91,12 +91,19 @@ pub async fn preview(
                 context.print_progress(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
             }
             Some(server) => remote::check(context, server, options, source)?,
-            None if source.source_kind.is_plain() => {}
-            None => {
-                plan_request.directory = is_released_unchanged(context, options, source)
-                    .await?
-                    .then(|| source.path.clone())
+            None if source.source_kind.is_plain()
+                || is_released_unchanged(context, options, source).await? =>
+            {
+                plan_request = PlanRequest {
+                    directory: Some(source.path.clone()),
+                    service: options.service.clone(),
+                    version: version.clone(),
+                    source_kind: source.source_kind,
+                    upload: source.packed_upload,
+                    ..plan_request
+                }
             }
+            None => {}
         }
     }
     let spec = match (&source, input) {
@@ -113,7 +120,9 @@ pub async fn preview(
         .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::from_spec));
     let adoption_blocker = changes::first_deploy_blocker(&context.data_dir, group, what);
     problems.extend(adoption_blocker.map(|text| ProblemKind::Adoption.blocker(text)));
-    if let Some(version) = version.as_ref().filter(|_| remote.is_none()) {
+    // Otherwise the daemon has compared the files with those of that version.
+    let is_undecided = plan.version.is_none() && !plan.has_problem(ProblemKind::Rejected);
+    if let Some(version) = version.as_ref().filter(|_| remote.is_none() && is_undecided) {
         problems.extend(version_conflicts(&context.client, version).await?);
     }
     problems.extend(missing_servers(&plan));

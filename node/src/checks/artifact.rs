@@ -15,17 +15,12 @@ pub(super) fn empty_files(facts: &Facts) -> Vec<Problem> {
         emptied_files.filter(|(_, size)| release.is_empty || **size >= ARTIFACT_BYTES_MIN).map(
             |(path, size)| {
                 let (name, size) = (path.escape_debug(), format_bytes(*size));
-                (
-                    path,
-                    format!(
-                        "{name} has 0 bytes in {version}, and {size} in the release in service"
-                    ),
-                )
+                (path, format!("{name} has 0 bytes, and {size} in the release in service"))
             },
         ),
     );
     if findings.is_empty() && release.source_kind.is_plain() && release.is_empty {
-        findings.push((version, format!("the files of {version} have 0 bytes")));
+        findings.push((version, "all files of the release have 0 bytes".to_owned()));
     }
     let problems = findings.into_iter().filter_map(|(topic, text)| {
         ProblemKind::EmptyFile

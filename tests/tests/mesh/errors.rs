@@ -172,8 +172,14 @@ fn status_counts_serving_nodes_and_plan_reports_blockers() {
     let old = refused(&mesh, 0, "v1");
     assert!(old.contains("not newer"), "{old}");
     let good = mesh.release("v3", "");
-    let taken = mesh.cli(0, &["plan", &good, "-g", "web", "--version", "v1"]).assert_code(0).stdout;
-    assert!(taken.contains("web v1 exists; other files of web need another --version"), "{taken}");
+    let plan_as = |source: &str, version: &str, code| {
+        mesh.cli(0, &["plan", source, "-g", "web", "--version", version]).assert_code(code).stdout
+    };
+    let taken = plan_as(&good, "v1", 2);
+    assert!(taken.contains("web v1 exists with other contents"), "{taken}");
+    let source_of = |version| format!("{}/source-{version}", mesh.dir().display());
+    assert!(plan_as(&source_of("v1"), "v1", 2).contains("not newer"));
+    assert!(plan_as(&source_of("v2"), "v2", 0).contains("already on this release: n1, n2, n3"));
     let elsewhere = refused(&mesh, 1, &good);
     assert!(elsewhere.contains("no key to sign releases"), "{elsewhere}");
     std::fs::remove_file(format!("{good}/baton.toml")).unwrap();

@@ -111,8 +111,8 @@ const STOPS: [Stop; 14] = [
     ),
     stop(
         "empty-file",
-        "echo weights >model.bin; baton deploy model.bin -g models --version good; : >model.bin; baton release seed model.bin -g models --version empty",
-        "empty -g models",
+        "echo weights >model.bin; baton deploy model.bin -g models --version good; : >model.bin",
+        "model.bin -g models",
         Lift::Printed,
     ),
     stop(

@@ -1,23 +1,21 @@
 //! Handlers that build a plan, which is the preview of a rollout with its problems, and the refusal
 //! of a rollout that one of these problems stops.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName, ServiceName};
-use baton_release::header::ReadHeader as _;
+use baton_files::error::SourceError;
 use baton_rollout::log::command::RolloutOperation;
-use baton_spec::task::TaskSummary;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param};
 use crate::checks;
 use crate::driver::{NodeHandle, SeedError};
-use crate::facts::{Facts, ReleaseFacts};
+use crate::facts::{Facts, PlannedSource, ReleaseFacts};
 use crate::monitor::preflight::requirements;
 use baton_api::error::ApiError;
 use baton_api::fix::ShellContext;
@@ -26,7 +24,6 @@ use baton_api::request::PlanRequest;
 use baton_api::requirements::{MissingRequirements, RequirementsRequest};
 use baton_api::view::{PlanOptions, PlannedRelease, RolloutPlan};
 use baton_api::{LeaderQuery, view};
-use baton_host::store::ReleaseFile;
 
 /// Allows for an election and the first reports of the servers.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,31 +38,28 @@ pub(crate) async fn plan(
     State(node): NodeExtractor,
     Body(body): Body<PlanRequest>,
 ) -> Reply<RolloutPlan> {
-    let PlanRequest { group, release, directory, service, allow_downtime, canary } = body;
-    let options = PlanOptions { allow_downtime, canary };
-    let (mut rejections, source_directory) = (Vec::new(), directory.clone());
-    let planned_release = match (release, directory) {
+    let PlanRequest { group, source_kind: kind, upload, version, .. } = body;
+    let options = PlanOptions { allow_downtime: body.allow_downtime, canary: body.canary };
+    let source = body.directory.map(|path| PlannedSource { path, kind, upload, version });
+    let mut rejections = Vec::new();
+    let planned_release = match (body.release, &source) {
         (Some(release), _) => PlannedRelease::Release(release),
         (None, None) => PlannedRelease::Nothing,
-        (None, Some(directory)) => {
+        (None, Some(source)) => {
             // A release file is signed already.
-            if !node.can_publish() && !directory.is_file() {
+            if !node.can_publish() && !source.path.is_file() {
                 rejections.push(SeedError::NotAPublisher.to_string());
             }
-            let inspection = spawn_blocking(move || inspect_source(&directory, service)).await;
-            match inspection.map_err(ApiError::busy)? {
-                Ok((service, tasks)) => PlannedRelease::New(service, tasks),
-                Err(error) => {
-                    rejections.push(error);
-                    PlannedRelease::Nothing
-                }
-            }
+            release_of(&node, source.clone(), body.service).await?.unwrap_or_else(|reason| {
+                rejections.push(reason);
+                PlannedRelease::Nothing
+            })
         }
     };
     let name = group.clone();
     let rights = inspect(&node, move |state, _| state.check_operator_rights(&name));
     rejections.extend(rights.await?.0.err().map(|rejection| rejection.to_string()));
-    let mut plan = build_plan(&node, group, planned_release, source_directory, options).await?;
+    let mut plan = build_plan(&node, group, planned_release, source, options).await?;
     plan.problems.splice(..0, rejections.iter().map(|text| ProblemKind::Rejected.blocker(text)));
     Ok(Json(plan))
 }
@@ -90,7 +84,7 @@ pub(crate) async fn unmet_requirements(
     }))
 }
 
-/// Returns the plan for a release. `source_directory` is the directory of a new release.
+/// Returns the plan for a release. `source` has the files of a new one.
 ///
 /// Right after an election or a restart of daemons, the plan would list blockers that are about to
 /// disappear, so this waits for the mesh to settle.
@@ -98,7 +92,7 @@ pub(crate) async fn build_plan(
     node: &NodeHandle,
     group: GroupName,
     planned: PlannedRelease,
-    source_directory: Option<PathBuf>,
+    source: Option<PlannedSource>,
     options: PlanOptions,
 ) -> Result<RolloutPlan, ApiError> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
@@ -113,16 +107,23 @@ pub(crate) async fn build_plan(
         tokio::time::sleep(REPLAN_DELAY).await;
     };
     let name = group.clone();
-    let registered = inspect(node, move |state, _| match planned {
-        PlannedRelease::Release(text) | PlannedRelease::NewOrEarlier(text) => {
-            view::find_release(state, &name, &text)
-        }
-        PlannedRelease::Nothing | PlannedRelease::New(..) => None,
+    let releases = inspect(node, move |state, _| {
+        let registered = match planned {
+            PlannedRelease::Release(text) | PlannedRelease::NewOrEarlier(text) => {
+                view::find_release(state, &name, &text)
+            }
+            PlannedRelease::Nothing | PlannedRelease::New(..) => None,
+        };
+        (registered, state.cluster().groups().get(&name).and_then(|group| group.stable))
     });
-    let registered = registered.await?.0;
-    let release = match (registered, source_directory) {
+    let (registered, stable) = releases.await?.0;
+    let release = match (registered, source) {
         (Some(id), _) => ReleaseFacts::load(node, group.clone(), id).await,
-        (None, Some(path)) => spawn_blocking(move || ReleaseFacts::for_directory(&path)).await.ok(),
+        (None, Some(source)) => {
+            let store = node.store();
+            let facts = spawn_blocking(move || ReleaseFacts::for_source(&source, &store, stable));
+            Some(facts.await.map_err(ApiError::busy)?.map_err(ApiError::refused)?)
+        }
         (None, None) => None,
     };
     let release = release.unwrap_or_default();
@@ -226,16 +227,30 @@ async fn current_plan(
     plan.await?.0.map_err(ApiError::refused)
 }
 
-/// Returns the service and the tasks of the release that a directory or a release file would
-/// produce.
-fn inspect_source(
-    source: &Path,
+/// Returns the release that a deployment would make of `source`, or why it would refuse the files.
+/// With the version and the files of a registered release, it would take that release.
+async fn release_of(
+    node: &NodeHandle,
+    source: PlannedSource,
     service: Option<ServiceName>,
-) -> Result<(ServiceName, Vec<TaskSummary>), String> {
-    if !source.is_file() {
-        return baton_files::runnable::inspect(source, service).map_err(|error| error.to_string());
-    }
-    let file = ReleaseFile::open(source).map_err(|error| error.to_string())?;
-    let header = file.signed.header().map_err(|error| error.to_string())?;
-    Ok((header.service, header.tasks))
+) -> Result<Result<PlannedRelease, String>, ApiError> {
+    let (version, store) = (source.version.clone(), node.store());
+    let same_version = inspect(node, move |state, _| {
+        let releases = state.cluster().releases().iter();
+        let releases = releases.filter(|(_, it)| Some(&it.header.version) == version.as_ref());
+        releases.map(|(id, release)| (release.header.service.clone(), *id)).collect_map()
+    });
+    let same_version = same_version.await?.0;
+    let release = spawn_blocking(move || {
+        let (service, tasks) = source.inspect(service)?;
+        let known = same_version.get(&service).zip(source.version.clone());
+        match known.and_then(|(id, version)| Some((source.matches(&store, *id)?, id, version))) {
+            Some((true, id, _)) => Ok(PlannedRelease::Release(id.to_string())),
+            Some((false, _, version)) => {
+                Err(SourceError::VersionTaken { service, version }.to_string())
+            }
+            None => Ok(PlannedRelease::New(service, tasks)),
+        }
+    });
+    release.await.map_err(ApiError::busy)
 }

@@ -1,13 +1,15 @@
 //! Collects the facts by which the [checks](crate::checks) judge a change: those of the release, from
 //! the log and the store, and those of each server, by queries.
 
+mod source;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use baton_api::view::{ReleaseTraits, RolloutPlan};
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
+use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName, Version};
 use baton_host::store::Store;
 use baton_protocol::node::Node;
 use baton_release::header::SourceKind;
@@ -23,6 +25,7 @@ use crate::monitor::preflight::containers::{self, ContainerReport};
 use crate::monitor::preflight::requirements;
 use crate::monitor::preflight::shared_storage::{self, SharingResults};
 use crate::monitor::query::NodeQuery;
+pub(crate) use source::PlannedSource;
 
 /// The server only has to read a few small files.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,11 +84,26 @@ pub(crate) struct Facts {
 }
 
 impl ReleaseFacts {
-    /// Returns the facts of a directory that is to become a release. Does blocking I/O.
-    pub(crate) fn for_directory(directory: &Path) -> Self {
-        let spec = definition::spec_of(directory);
-        let requirements = spec.map(|spec| PreflightRequirements::for_release(&spec, directory));
-        Self { requirements: requirements.unwrap_or_default(), ..Self::default() }
+    /// Returns the facts of files that are to become a release, or why they cannot. `stable` is the
+    /// release in service. Does blocking I/O.
+    pub(crate) fn for_source(
+        source: &PlannedSource,
+        store: &Store,
+        stable: Option<ReleaseId>,
+    ) -> Result<Self, String> {
+        if !source.kind.is_plain() {
+            let spec = definition::spec_of(&source.path);
+            let requirements = spec.map(|it| PreflightRequirements::for_release(&it, &source.path));
+            return Ok(Self { requirements: requirements.unwrap_or_default(), ..Self::default() });
+        }
+        let entries = source.entries(store)?;
+        Ok(Self {
+            version: source.version.as_ref().map_or("VERSION", Version::as_str).to_owned(),
+            source_kind: source.kind,
+            is_empty: entries.iter().filter_map(file_size).all(|size| size == 0),
+            emptied_files: emptied_files(&entries, store, stable),
+            ..Self::default()
+        })
     }
 
     /// Returns the facts of a registered release, or `None` if the group or the release is unknown.
@@ -133,20 +151,32 @@ impl ReleaseFacts {
             self.requirements = PreflightRequirements::for_release(spec, &tree);
         }
         if self.source_kind.is_plain() && is_new {
-            let size = |entry: &ManifestEntry| match entry.kind {
-                EntryKind::File { size, .. } => Some(size),
-                _ => None,
-            };
-            let old = std::cell::LazyCell::new(|| store.manifest(stable?).ok());
-            let empty_files = manifest.entries().iter().filter(|entry| size(entry) == Some(0));
-            let with_old_size = empty_files.filter_map(|entry| {
-                let old_size = size(old.as_ref()?.get(entry.path.as_str())?)?;
-                (old_size > 0).then(|| (entry.path.as_str().to_owned(), old_size))
-            });
-            self.emptied_files = with_old_size.take(EMPTIED_FILES_MAX).collect_map();
+            self.emptied_files = emptied_files(manifest.entries(), store, stable);
         }
         self
     }
+}
+
+fn file_size(entry: &ManifestEntry) -> Option<u64> {
+    match entry.kind {
+        EntryKind::File { size, .. } => Some(size),
+        _ => None,
+    }
+}
+
+/// Returns the empty files that have content in the release `stable`, each with that size.
+fn emptied_files(
+    entries: &[ManifestEntry],
+    store: &Store,
+    stable: Option<ReleaseId>,
+) -> BTreeMap<String, u64> {
+    let old = std::cell::LazyCell::new(|| store.manifest(stable?).ok());
+    let empty_files = entries.iter().filter(|entry| file_size(entry) == Some(0));
+    let with_old_size = empty_files.filter_map(|entry| {
+        let old_size = file_size(old.as_ref()?.get(entry.path.as_str())?)?;
+        (old_size > 0).then(|| (entry.path.as_str().to_owned(), old_size))
+    });
+    with_old_size.take(EMPTIED_FILES_MAX).collect_map()
 }
 
 impl Facts {
