@@ -73,13 +73,17 @@ fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
 
 /// Requests a page, and follows its redirects within the site.
 pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
-    let broken_result = |symptom: &str, fix: &str| {
+    // A firewall that is meant to keep this machine out must not excuse an error that all visitors get.
+    let broken_result = |topic: &str, symptom: &str, fix: &str| {
         SiteCheckResult::Broken(
             ProblemKind::Site
                 .for_group(group, format!("from this machine, {page} {symptom}"))
-                .with_topic("outside")
+                .with_topic(topic)
                 .with_fix(Fix::manual(fix)),
         )
+    };
+    let error_status = |status: u16| {
+        broken_result(&status.to_string(), &format!("answers {status}"), SERVER_ERROR_FIX)
     };
     let unknown_result = |reason: String| {
         SiteCheckResult::Unknown(format!("{group}: {page} was not checked from outside: {reason}"))
@@ -130,26 +134,27 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
                                     .any(|text| reason.contains(text)) =>
                             {
                                 broken_result(
+                                    "certificate",
                                     &format!("has a certificate that browsers refuse: {reason}"),
                                     "check that the name leads to the balancer, and the certificate of a CDN or proxy before it",
                                 )
                             }
                             reason => match request_unverified(&url).await {
                                 Some(VisitResponse::Loop) => {
-                                    broken_result(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
+                                    broken_result("loop", REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
                                 }
-                                Some(VisitResponse::Status(status @ 500..)) => {
-                                    broken_result(&format!("answers {status}"), SERVER_ERROR_FIX)
-                                }
+                                Some(VisitResponse::Status(status @ 500..)) => error_status(status),
                                 _ => unknown_result(reason),
                             },
                         }
                     }
                     Ok(Ok(_)) => broken_result(
+                        "outside",
                         &format!("gives no answer at {addresses}"),
                         "check the CDN or proxy before the balancer",
                     ),
                     _ => broken_result(
+                        "outside",
                         &format!("accepts no connection at {addresses}"),
                         &format!(
                             "open tcp/{port} in the firewalls of the balancer and of its provider, or correct the address in DNS"
@@ -160,7 +165,7 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
         };
         let (status, headers) = (response.status(), response.headers());
         if status.is_server_error() {
-            return broken_result(&format!("answers {}", status.as_u16()), SERVER_ERROR_FIX);
+            return error_status(status.as_u16());
         }
         let redirect_url = headers
             .get("location")
@@ -176,7 +181,7 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
             None => return SiteCheckResult::Reachable,
         }
     }
-    broken_result(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
+    broken_result("loop", REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
 }
 
 /// Requests a file that only the group's balancers have. Another server behind the name can answer the
@@ -233,7 +238,11 @@ pub fn unless_intended(problem: Problem, group: &GroupView) -> Option<Problem> {
 
 /// Fails if visitors would get no page from a group that has just been deployed.
 pub async fn check_deployed(context: &ClientContext, name: &GroupName) -> Result<(), CommandError> {
-    let status = context.client.status().await?;
+    // The rollout is done, even if the connection is lost now.
+    let status = context.client.status().await.inspect_err(|error| {
+        eprint_line(&format!("{name} was not checked from outside: {}", error.message))
+    });
+    let Ok(status) = status else { return Ok(()) };
     let Some((url, group)) = group_public_url(&status, name).zip(status.group(name)) else {
         return Ok(());
     };
