@@ -129,6 +129,10 @@ impl ProcessUser {
         self.user
     }
 
+    pub fn is_in(&self, group: u32) -> bool {
+        self.group == group || self.supplementary_groups.contains(&group)
+    }
+
     /// Returns the `setpriv` arguments to put before a command so that it runs as this user. The
     /// standard library cannot set supplementary groups.
     pub fn command_prefix(&self) -> Vec<String> {

@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use baton_host::user::Owner;
+use baton_host::user::{Owner, ProcessUser};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
 
 use crate::directory::{DirHandle, GroupDirectory};
@@ -47,18 +47,26 @@ impl MountedStorage {
         }
     }
 
-    /// Returns whether none of `users` can write here, even after [`Self::claim`].
-    pub(super) fn is_closed_to(&self, users: &[u32]) -> io::Result<bool> {
-        // The unit may have the storage's group as a further one, unless that is root's.
-        let metadata = self.0.file().metadata()?;
-        if (metadata.mode() & 0o020 != 0 && metadata.gid() != 0) || self.is_unclaimed() {
+    /// Returns whether none of `users` can write here, even after [`Self::claim`]. If the admin has
+    /// given the unit `further_groups`, the storage's group is assumed to be among them.
+    pub(super) fn is_closed_to(&self, users: &[u32], further_groups: bool) -> io::Result<bool> {
+        if self.is_unclaimed() {
             return Ok(false);
         }
+        let storage_group = self.0.file().metadata()?.gid();
         for user in users {
+            let is_member = further_groups
+                || ProcessUser::from_name(&user.to_string())
+                    .is_ok_and(|it| it.is_in(storage_group));
             // A file server may map the ids, so the mode alone does not tell.
             let mut test = Command::new("test");
             test.args(["-w", "/proc/self/fd/0/."]).stdin(self.0.file().try_clone()?);
-            if test.uid(*user).gid(*user).status()?.success() {
+            if test
+                .uid(*user)
+                .gid(if is_member { storage_group } else { *user })
+                .status()?
+                .success()
+            {
                 return Ok(false);
             }
         }

@@ -243,6 +243,18 @@ pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()>
     if second.exists() { Ok(()) } else { symlink(first, second) }
 }
 
+/// Returns whether a drop-in file names groups for the unit. systemd cannot tell before the unit
+/// exists.
+pub(crate) fn has_custom_groups(unit: &UnitConfig) -> bool {
+    let files = Path::new(UNIT_DIR).join(format!("{}.d", unit.name)).read_dir();
+    let mut texts =
+        files.into_iter().flatten().flatten().flat_map(|it| std::fs::read_to_string(it.path()));
+    texts.any(|text| {
+        text.lines()
+            .any(|line| line.starts_with("Group=") || line.starts_with("SupplementaryGroups="))
+    })
+}
+
 /// Writes the file of any unit, and returns whether it has changed.
 pub(crate) fn write(name: &str, text: &str) -> io::Result<bool> {
     write_into(UNIT_DIR, name, text)

@@ -206,14 +206,15 @@ fn service_can_write_to_shared_storage_of_root_and_doctor_finds_a_lost_mount() {
         server.output(&format!("mkdir -p {uploads} && mount --bind /mnt/shared/uploads {uploads}"));
     }
     let deploy = |code| run_logged(web, "baton deploy ./shop -g web --version v1", code);
-    for mode in [775, 755] {
-        web.output(&format!("chmod {mode} /mnt/shared/uploads"));
+    for (group, mode) in [("www-data", 775), ("root", 775), ("root", 755)] {
+        web.output(&format!("cd /mnt/shared && chgrp {group} uploads && chmod {mode} uploads"));
         assert!(deploy(2).contains(&format!("baton-web cannot write to the storage at {uploads}")));
     }
 
     web.output("rm /mnt/shared/uploads/old");
     deploy(0);
-    run_logged(web, "baton run -g web -- touch uploads/photo && baton doctor", 0);
+    run_logged(web, "baton run -g web -- touch uploads/photo", 0);
+    web.wait_for("baton doctor");
     lab["web2"].output("curl -sf localhost:8000/uploads/photo");
 
     lab["web2"].output(&format!("umount {uploads}"));
