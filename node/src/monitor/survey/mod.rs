@@ -7,7 +7,6 @@
 
 mod followers;
 mod problem_events;
-mod returns;
 mod rounds;
 mod sites;
 
@@ -17,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use baton_operations::events::event::MonitorEvent;
 use baton_operations::monitor::problem_tracker::ProblemTracker;
+use baton_operations::monitor::returns::Returns;
 use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;
@@ -36,7 +36,7 @@ pub(super) struct Survey {
     /// The local setup of each server, which an admin needs to replace a dead server.
     #[serde(rename = "local_setups")]
     server_setups: BTreeMap<String, LocalSetup>,
-    returns: returns::Returns,
+    returns: Returns,
     tracker: ProblemTracker<Problem>,
     /// The latest problem events. Each node adds the ones that it lacks to its event log.
     #[serde(rename = "news")]
@@ -91,7 +91,9 @@ impl Survey {
     }
 
     fn observations(&self, mut status: MeshStatus) -> Observations {
-        self.returns.mark_overdue(&mut status.maintenance);
+        for work in &mut status.maintenance {
+            work.overdue |= self.returns.is_overdue(work.id);
+        }
         let status = MeshStatus {
             sites: self.sites.clone(),
             lost_followers: self.followers.lost_followers(),

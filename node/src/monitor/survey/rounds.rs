@@ -18,7 +18,7 @@ use crate::monitor::query::{NodeQuery, SurveyQuery};
 use crate::monitor::{Monitor, overview};
 use baton_api::health::MeshHealth;
 use baton_api::problems::{Problem, ProblemKind};
-use baton_api::view::{self, MeshStatus};
+use baton_api::view::{self, MaintenanceState, MeshStatus};
 use baton_host::clock;
 use baton_host::store::write_atomically;
 
@@ -148,7 +148,9 @@ impl SurveySchedule {
         }
         self.visits.run_due(&monitor.node, &status_before, &mut survey).await;
         let status = local_status(monitor).await?;
-        survey.returns.observe(clock::wall(), &status.maintenance);
+        let returning =
+            status.maintenance.iter().filter(|work| work.state == MaintenanceState::Returning);
+        survey.returns.observe(clock::wall(), returning.map(|work| work.id));
         let observations = survey.observations(status);
         let current_problems = observations.find_problems(|_| true);
         self.has_problems =

@@ -4,6 +4,7 @@
 //! - [`machine`] decides when a disk or a clock is a problem.
 //! - [`visits`] schedules the requests that check a site.
 //! - [`followers`] decides when a follower counts as lost.
+//! - [`returns`] decides when a server is overdue after its maintenance.
 //! - [`claims`] lets only one node send a notification, although many have the same destination.
 
 pub mod alarm_advice;
@@ -11,4 +12,5 @@ pub mod claims;
 pub mod followers;
 pub mod machine;
 pub mod problem_tracker;
+pub mod returns;
 pub mod visits;
