@@ -6,6 +6,7 @@
 const REPLACEMENTS: &[(&str, &str)] = &[
     ("baton credential", "baton key"),
     ("baton nodes ", "baton server "),
+    ("anew: baton group set ", "anew: baton group create "),
     ("baton permits`", "baton permit list`"),
     ("baton rollout rollback ", "baton rollback "),
     ("baton rollout status ", "baton rollout show "),

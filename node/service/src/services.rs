@@ -272,7 +272,7 @@ impl Services {
                 .as_ref()
                 .is_some_and(|launcher| launcher.kind.start_method() == StartMethod::DropIn)
         {
-            tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
+            tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group create {group}, then baton unadopt -g {group}");
             return ServiceRemains::AdoptedUnit;
         }
         // If the group has never run here, the views at its directory belong to another group.

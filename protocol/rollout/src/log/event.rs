@@ -260,7 +260,7 @@ impl CommandRejection {
             Self::GroupNotAllowed { server, option } => {
                 vec![Fix::allow(server, option.replacen(' ', "=", 1))]
             }
-            Self::GroupRemoved(group) => vec![Fix::reload_config(), Fix::set_group(group)],
+            Self::GroupRemoved(group) => vec![Fix::reload_config(), Fix::create_group(group)],
             Self::Conflict { group, .. } => vec![Fix::wait_for_rollout(group), Fix::abort(group)],
             Self::PossibleReplay | Self::NoMaintenance(_) | Self::Stale(_) => vec![Fix::status()],
             Self::PermitPhaseChanged(_) => vec![Fix::list_permits()],

@@ -79,6 +79,8 @@ fn broken_staging_group_blocks_no_production_rollout_and_can_be_removed() {
     lab["web2"].wait_for("baton status >said; grep '^1 problem' said && grep 'web1: the group staging was removed' said");
 
     // web1 still has the group in its node.toml.
+    lab["web1"].output("baton status | grep 'anew: baton group create staging'");
+    baton(&lab, "group create staging", 0);
     baton(&lab, "group set staging --jobs off --min-healthy 1s", 0);
     lab["web1"].wait_for("baton group list | grep -E '^staging .*0/1 '");
     baton(&lab, "deploy v43 -g staging", 0);

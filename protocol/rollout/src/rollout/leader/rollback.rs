@@ -51,7 +51,10 @@ impl RolloutEvaluation<'_> {
             let reason = explain(format!(
                 "{INCOMPLETE}: {node} is not ready on the release before either: {failure}"
             ))
-            .suggest("\nMend it, then continue the rollback with: ", Fix::resume(self.name));
+            .suggest(
+                "\nThe rollback goes on once that server is ready. To try again after a repair: ",
+                Fix::resume(self.name),
+            );
             return Some(self.decision_with(HoldReason::IncompleteRollback.pause(reason)));
         }
         let behind = self.awaited_members(target);
