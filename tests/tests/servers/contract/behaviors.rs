@@ -149,7 +149,12 @@ fn each_site_behaves_like_a_direct_connection() {
     web1.put_file("/root/php/index.php", include_str!("service.php"));
     run_logged(web1, "baton deploy ./php -g php", 0);
     client.output("head -c 12M /dev/urandom >upload");
-    client.wait_for("curl -sf https://php.shop.example https://shop.example http://web1:81");
+    web1.output("for group in web php; do baton group set $group --intended open-port:any; done");
+    for url in
+        ["https://php.shop.example", "https://shop.example", "web1:81", "web1:8000", "web1:8200"]
+    {
+        client.wait_for(&format!("curl -sfm 5 {url}"));
+    }
     let routes = || VIA_DOMAIN.into_iter().chain([VIA_LOCAL_NGINX]).chain(VIA_PHP);
 
     let mut faults = Vec::new();

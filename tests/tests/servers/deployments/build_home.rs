@@ -54,9 +54,12 @@ fn admin_files_and_mounts_in_the_build_home_survive_cache_clearing() {
 
     run_on_laptop(&lab, "baton key remove robot", 0);
     assert_contains_all(
-        &deploy("three", "baton deploy", 0),
+        &deploy("three", "baton deploy", 2),
         &["uses no cache", "web/disk is a mount point"],
     );
+    web.output("mv /srv/disk/file /srv/file");
+    deploy("three", "baton deploy", 0);
+    web.output("mv /srv/file /srv/disk/file");
     assert_eq!(page(), "mirror three");
     deploy("four", "baton deploy --clean-build", 0);
     assert_eq!(page(), "mirror four");

@@ -200,7 +200,7 @@ fn run_case(server: &LabServer, case: &ServiceCase, port: u16) -> [BTreeSet<&'st
 
 #[test]
 fn the_table_has_each_option_and_each_kind() {
-    let help = run(Command::new(baton()).args(["group", "create", "-h"])).assert_code(0).stdout;
+    let help = run(Command::new(baton()).args(["group", "create", "--help"])).assert_code(0).stdout;
     let help = help.split_once("\nOptions:").unwrap().1.split("\nOptions of all").next().unwrap();
     let is_option = |line: &&str| line.starts_with("  -") || line.starts_with("      --");
     let options = help
