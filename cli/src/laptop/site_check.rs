@@ -247,7 +247,20 @@ pub async fn check_deployed(context: &ClientContext, name: &GroupName) -> Result
         return Ok(());
     };
     let step = format!("checking {url} from outside");
-    match context.await_step(&step, check(name.as_str(), &url)).await {
+    let checks = async {
+        let result = check(name.as_str(), &url).await;
+        if !matches!(result, SiteCheckResult::Broken(_)) {
+            return result;
+        }
+        // The status is older than the release, which may declare this response as intended. The second
+        // request allows for a balancer that has only just got its first servers.
+        let views = context.client.sites(name).await.unwrap_or_default();
+        match views.iter().any(|view| view.is_intended) {
+            true => SiteCheckResult::Reachable,
+            false => check(name.as_str(), &url).await,
+        }
+    };
+    match context.await_step(&step, checks).await {
         SiteCheckResult::Reachable => {}
         SiteCheckResult::Unknown(hint) => eprint_line(&hint),
         SiteCheckResult::Broken(problem) => {
