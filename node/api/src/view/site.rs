@@ -87,7 +87,7 @@ impl fmt::Display for SiteView {
         write!(f, "{address} answers {status} in {milliseconds} ms")?;
         match (files, self.missing.len()) {
             (0, _) => Ok(()),
-            (1, 0) => write!(f, ", with the file that it names"),
+            (1, 0) => write!(f, ", with its one style, script or image"),
             (_, 0) => write!(f, ", with its {files} styles, scripts and images"),
             _ => self.missing.iter().try_for_each(|missing_file| {
                 write!(f, "\nwarning: through {balancer}, {missing_file}")
