@@ -98,6 +98,14 @@ fn consumer_that_dies_after_its_reload_or_keeps_the_old_file_rolls_the_group_bac
         0,
     );
     deploy("good", 0);
+    for (content, version, code, expected) in [
+        ("echo good", "good", 0, "already on this release"),
+        ("echo evil", "good", 2, "exists with other contents"),
+        ("true", "empty", 2, "--intended empty-file:model"),
+    ] {
+        let plan = format!("{content} >model; baton plan model -g models --version {version}");
+        assert!(run_on_laptop(&lab, &plan, code).contains(expected), "{plan}");
+    }
     let output = deploy("bad", 3);
     assert!(
         output.contains("infer.service has failed") && output.contains("unknown tensor layout"),
