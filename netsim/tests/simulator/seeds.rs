@@ -1,12 +1,9 @@
-//! Tests that run for every change: random seeds with faults, the mutants, and determinism across
-//! processes.
+//! Random seeds with faults, and determinism across processes.
 
 use std::process::Command;
 
-use baton_base::mutant::Mutant;
 use baton_netsim::{
-    GuardTrial, GuardTrialOutcome, MUTANTS, RestartTimes, SimulationOptions, SimulationSummary,
-    options_for, run,
+    GuardTrial, GuardTrialOutcome, RestartTimes, SimulationOptions, SimulationSummary, run,
 };
 
 /// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of
@@ -190,154 +187,6 @@ fn rollout_without_faults_takes_barely_longer_than_its_restarts() {
     let (first, last) = (both.restarts.first().unwrap(), both.restarts.last().unwrap());
     let ratio = (last.closed_at - first.granted_at).as_secs_f64() / (single[9] * 11).as_secs_f64();
     assert!(ratio <= 1.05, "{ratio:.3}: {single:?}, {:?}", both.restarts);
-}
-
-/// Returns the number of seeds within which a mutant must be caught: about twice as many as it
-/// needs.
-fn seeds_to_catch(mutant: Mutant) -> u64 {
-    match mutant {
-        Mutant::BeginWithoutEcho
-        | Mutant::CapIgnored
-        | Mutant::SkippedSync
-        | Mutant::SendBeforePersist
-        | Mutant::StepBeforePersist
-        | Mutant::AnswerBeforeCommit
-        | Mutant::CloseUnproven
-        | Mutant::MoveForgotten
-        | Mutant::WarmUpIgnored
-        | Mutant::RefusalFinal
-        | Mutant::AfterIgnored
-        | Mutant::OvertakenPushDeployed
-        | Mutant::OldIncarnation => 2,
-        Mutant::SilenceIsConsent
-        | Mutant::AskBeforePersist
-        | Mutant::CapOverLiveOnly
-        | Mutant::UnseenByBalancer
-        | Mutant::FirstNotAlone
-        | Mutant::OldEvidence
-        | Mutant::RetireUnseen
-        | Mutant::ShiftUnproven
-        | Mutant::SpareExposed
-        | Mutant::ShiftBeforeSwitch
-        | Mutant::SwitchInOneStep
-        | Mutant::AssetsUnshared
-        | Mutant::UnknownEntrySkipped
-        | Mutant::NewFormTooEarly
-        | Mutant::RiseWhileBehind
-        | Mutant::NewRulesForOldEntry
-        | Mutant::ShutdownUnseen
-        | Mutant::ShutdownCutsRequests
-        | Mutant::JobTwice
-        | Mutant::JobForgotten
-        | Mutant::JobBesideItself
-        | Mutant::JobMissedSilently
-        | Mutant::ConnectionsNotKept
-        | Mutant::VisitIgnored
-        | Mutant::SharedPageBlamed
-        | Mutant::RoutesIgnored
-        | Mutant::SharedRouteBlamed
-        | Mutant::RealSiteIgnored
-        | Mutant::NoServerReturns
-        | Mutant::PreviousTrusted
-        | Mutant::BrokenReleaseReturns
-        | Mutant::HangsIgnored
-        | Mutant::SuspicionIgnored
-        | Mutant::ErrorsIgnored
-        | Mutant::RefusalsIgnored
-        | Mutant::ShutdownBlamed
-        | Mutant::SharedErrorsBlamed
-        | Mutant::SharedFailureTakesOut
-        | Mutant::ReleaseFailureShared
-        | Mutant::UnreadyKeptIn
-        | Mutant::RollbackWaitsForDead
-        | Mutant::LastServerTaken
-        | Mutant::RollbackReversed
-        | Mutant::KeyPassesAnything
-        | Mutant::DowntimeAssumed
-        | Mutant::RollbackWaitsForBalancer
-        | Mutant::SilentBalancerPassed
-        | Mutant::ZoneEmptied
-        | Mutant::AnyRolloutReplaced
-        | Mutant::AlarmLeftOut
-        | Mutant::WatchSkipped
-        | Mutant::MovingServerCounted
-        | Mutant::LastServerLeaves
-        | Mutant::GroupsCoupled
-        | Mutant::SwitchOfProcess
-        | Mutant::FilesDrained
-        | Mutant::ActivationWithoutPermit
-        | Mutant::RoomUnchecked
-        | Mutant::LeaderStays
-        | Mutant::StalledLeaderStays
-        | Mutant::LostVoterReturns
-        | Mutant::TaskServerSkipped
-        | Mutant::ForeignPortBelieved
-        | Mutant::StaleServes
-        | Mutant::TooManyAbsent
-        | Mutant::AbsentWhileUsed
-        | Mutant::FailedSettingsStay
-        | Mutant::StaleSettingsStay
-        | Mutant::SecretForAnyMember
-        | Mutant::UnequalServerStarts
-        | Mutant::BrokenNewServerServes
-        | Mutant::PortMovedInUse
-        | Mutant::LeavesUndrained
-        | Mutant::OnceAfterSilence
-        | Mutant::VariablesByAnyOperator
-        | Mutant::PortionByAnybody
-        | Mutant::QuotaIgnored
-        | Mutant::PatchByAnybody
-        | Mutant::VoterIdReused => 10,
-        // A third of all seeds catch the first one, and by chance none of the first thirteen.
-        Mutant::PermitExpires
-        | Mutant::BeginWithoutEvidence
-        | Mutant::RemovedForgotten
-        | Mutant::MaintenanceUncounted
-        | Mutant::VotersIgnored
-        | Mutant::MaintenanceForgotten
-        | Mutant::RebootAssumed
-        | Mutant::TaskTwice
-        | Mutant::TaskSkipped
-        | Mutant::TaskForgotten
-        | Mutant::OrderByAnybody
-        | Mutant::WeightIgnored
-        | Mutant::ShareUnchecked
-        | Mutant::ShareUnseen
-        | Mutant::CookiesIgnored
-        | Mutant::ConnectionsCutShort
-        | Mutant::StopBeforeHook
-        | Mutant::CloseBeforeHook
-        | Mutant::FreezeIgnored
-        | Mutant::SignatureUnchecked
-        | Mutant::GateWithoutResult
-        | Mutant::SwitchUnproven
-        | Mutant::GateTooEarly => 40,
-        Mutant::LateEcho => 80,
-        Mutant::StageInFreeze | Mutant::WeightForgotten => 200,
-        // Not in `MUTANTS`: the simulator sends no requests that a missing drain could fail.
-        Mutant::DrainLeftOut => 0,
-        // Lying leaders use this mutant in all other runs, where it must do no harm.
-        Mutant::AuthorsUnchecked => 0,
-        // Makes real daemons lie. The simulator has its own liars.
-        Mutant::ServesWrongBytes => 0,
-    }
-}
-
-/// Runs only the mutants that few seeds catch. The others take minutes, and `netsim mutants` runs
-/// them all.
-#[test]
-fn quick_mutants_are_caught() {
-    let is_quick =
-        |mutant: &Mutant| seeds_to_catch(*mutant) <= if cfg!(debug_assertions) { 2 } else { 10 };
-    let is_caught = |mutant: Mutant| {
-        let unmutated = options_for(mutant);
-        let options = SimulationOptions { mutant: Some(mutant), ..unmutated.clone() };
-        // A seed that also fails without the mutant has found a different bug.
-        (1..=seeds_to_catch(mutant))
-            .any(|seed| run(seed, &options).is_err() && run(seed, &unmutated).is_ok())
-    };
-    let missed = Vec::from_iter(MUTANTS.into_iter().filter(is_quick).filter(|it| !is_caught(*it)));
-    assert!(missed.is_empty(), "not caught within their seeds: {missed:?}");
 }
 
 #[test]
