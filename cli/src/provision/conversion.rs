@@ -87,17 +87,21 @@ pub async fn convert_local(
             ConversionTarget::Written
         },
     ] {
-        if let Err(reason) = converter.switch(target).await {
-            report_with_retry(
-                globals,
-                permit_id,
-                WorkState::Failed { reason: reason.clone() },
-                &server,
-            )
-            .await?;
-            return Err(CommandError::error(format!("{reason}; {server} stays out of service")));
+        // During a slow switch, the old daemon starts its stopped unit again, which then keeps the port.
+        // The new daemon does not, so a second switch is final.
+        for _ in 0..2 {
+            if let Err(reason) = converter.switch(target).await {
+                let state = WorkState::Failed { reason: reason.clone() };
+                report_with_retry(globals, permit_id, state, &server).await?;
+                return Err(CommandError::error(format!(
+                    "{reason}; {server} stays out of service"
+                )));
+            }
+            tokio::task::block_in_place(|| daemon::restart(&globals.client_context()))?;
+            if target == ConversionTarget::Written || !converter.has_generated_unit() {
+                break;
+            }
         }
-        tokio::task::block_in_place(|| daemon::restart(&globals.client_context()))?;
         report_with_retry(globals, permit_id, WorkState::Succeeded, &server).await?;
         match (
             wait(globals, &mut signals, permit_id, MaintenanceGoal::Finished, timeout).await?,

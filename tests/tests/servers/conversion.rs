@@ -138,6 +138,10 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     run_on_laptop(&lab, "baton group set web --port 8000 --yes && baton rollback", 0);
     assert_runs("baton-web.service baton-web:worker-mail.service");
     lab["web2"].output("cp /etc/baton/web.converted.json /root");
+    // The old daemon gets the time to start its unit again.
+    let slow = "#!/bin/sh\n[ \"$1 $3\" != 'enable shop.service' ] || sleep 8\nexec /bin/systemctl \"$@\"\n";
+    lab["web1"].put_file("/usr/local/bin/systemctl", slow);
+    lab["web1"].output("chmod 755 /usr/local/bin/systemctl");
     run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");
     lab["web2"]

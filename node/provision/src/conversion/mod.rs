@@ -18,7 +18,7 @@ use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
 use baton_files::file::replace;
 use baton_files::paths::{DEFAULT_CONFIG, current_link};
-use baton_host::config::{Config, GroupConfig, edit};
+use baton_host::config::{Config, GroupConfig, edit, generated_unit_name};
 use baton_host::store::write_atomically_with;
 use baton_service::adopted::WORKERS_LINK;
 use baton_service::conversion::{Conversion, FormerUnit, forget_start};
@@ -252,6 +252,11 @@ impl ServiceConverter {
         }
         edit::with_missing_keys(&text, group, &format!("[groups.\"{group}\"]\n{table}"))
             .map_err(|error| error.to_string())
+    }
+
+    /// Returns whether the unit that baton writes for the group exists.
+    pub fn has_generated_unit(&self) -> bool {
+        systemctl(&["cat", "--", &generated_unit_name(&self.group)]).is_ok()
     }
 
     /// Stops the service, and changes the unit files and `node.toml`. After its restart, the daemon
