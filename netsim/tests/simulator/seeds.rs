@@ -6,8 +6,8 @@ use baton_netsim::{
     GuardTrial, GuardTrialOutcome, RestartTimes, SimulationOptions, SimulationSummary, run,
 };
 
-/// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of
-/// them. A debug build is about ten times slower.
+/// Number of seeds with faults that must hold. `netsim explore` runs more of them. A debug build
+/// is about ten times slower.
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 40 };
 
 fn assert_seeds_pass(seeds: impl Iterator<Item = u64>) {
@@ -46,10 +46,19 @@ fn every_property_holds_under_faults_odd_seeds() {
 }
 
 /// Small meshes run fast, and reveal problems with voters and with groups of two.
+const SMALL_MESHES: [usize; 5] = [3, 4, 5, 7, 10];
+
 #[test]
-fn every_property_holds_under_faults_in_small_meshes() {
-    for hosts in [3, 4, 5, 7, 10] {
-        assert_seeds_pass_on(hosts, 1..=SEEDS / 3);
+fn every_property_holds_under_faults_in_small_meshes_with_the_first_seeds() {
+    for hosts in SMALL_MESHES {
+        assert_seeds_pass_on(hosts, 1..=3);
+    }
+}
+
+#[test]
+fn every_property_holds_under_faults_in_small_meshes_with_further_seeds() {
+    for hosts in SMALL_MESHES {
+        assert_seeds_pass_on(hosts, 4..=SEEDS / 3);
     }
 }
 
