@@ -113,8 +113,11 @@ fn deployment_that_does_nothing_violates_rule_done() {
 #[test]
 fn ineffective_fix_violates_rule_way_out() {
     let mask = json!({"shell": ["web1", "systemctl mask nginx"]});
+    // baton would refuse its second suggestion, which is for an nginx that runs. That is another rule.
+    let script = r#"[ "$3" = lb ] || exec /usr/bin/baton "$@""#;
+    let without_lb = json!({"shell": ["laptop", format!("echo '{script}' >/usr/local/bin/baton && chmod +x /usr/local/bin/baton")]});
     assert_drill_fails(
-        &[mask, json!({"break": ["stopped-balancer", 0]}), json!("mend")],
+        &[mask, without_lb, json!({"break": ["stopped-balancer", 0]}), json!("mend")],
         r#"rule "way out""#,
     );
 }
