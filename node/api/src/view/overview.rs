@@ -238,6 +238,8 @@ pub(super) fn service_state(
             ServiceCondition::Settling | ServiceCondition::Unseen | ServiceCondition::Moving { .. },
         ) => ServiceState::Starting,
         None | Some(ServiceCondition::Absent) if !group.counts(node) => ServiceState::Empty,
+        // The nginx on the server itself is a part of the service.
+        _ if group.has_external_balancer() => ServiceState::Down,
         _ if status.is_ready(node) && status.traffic().is_unknown(node) => ServiceState::Unknown,
         _ => ServiceState::Down,
     }
