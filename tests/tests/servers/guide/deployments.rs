@@ -52,7 +52,7 @@ fn tasks_monitoring_and_troubleshooting_pages_work() {
         .advance_to("baton web")
         .run_wrapped(&lab, "grep -m 1 http: <(timeout 60 {} 2>&1) && kill $!")
         .assert_code(0);
-    reader.advance_to("slack").run_with_input(&lab, "http://web2:8000/s3cr3t\n").assert_code(0);
+    reader.advance_to("slack").run_with_input(&lab, "http://web1:8000/s3cr3t\n").assert_code(0);
     reader.run_through("metrics_listen");
     web1.wait_for("curl -sf web1:7405/metrics | grep ^baton_");
     web1.output("! journalctl | grep s3cr3t && ! runuser -u dev cat /etc/baton/node.toml");

@@ -5,7 +5,9 @@ use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::package::debian_package;
 
-use super::{PageReader, SHOP, commit, distinct_responses, put_shop, wait_for_deployment};
+use super::{
+    PageReader, SHOP, commit, direct_response, distinct_responses, put_shop, wait_for_deployment,
+};
 use crate::groups::run_on_laptop;
 use crate::shop::{assert_none_failed, wait_until};
 
@@ -48,7 +50,8 @@ fn grow(balancer: &str, configuration: &str, redirection: &str, servers: usize) 
     reader.run_through("baton deploy");
     assert_eq!(distinct_responses(&lab, "lb1"), "v2");
     reader.run_through("server add");
-    assert_eq!(distinct_responses(&lab, "lb1 lb1/GREETING web4:8000/GREETING"), "v1hellohello");
+    assert_eq!(distinct_responses(&lab, "lb1 lb1/GREETING"), "v1hello");
+    assert_eq!(direct_response(&lab, "web4:8000/GREETING"), "hello");
     if !further.is_empty() {
         run_on_laptop(
             &lab,

@@ -142,8 +142,13 @@ fn commit(lab: &Lab, version: &str) {
 /// Returns the distinct responses to eight requests.
 fn distinct_responses(lab: &Lab, address: &str) -> String {
     lab[LAPTOP].output(&format!(
-        "for i in $(seq 8); do curl -sfL {address} || printf failed; echo; done | sort -u | xargs"
+        "for i in $(seq 8); do curl -sfLm 30 {address} || printf failed; echo; done | sort -u | xargs"
     ))
+}
+
+/// Returns the response of one server. Only the balancer reaches its port.
+fn direct_response(lab: &Lab, address: &str) -> String {
+    lab["lb1"].output(&format!("curl -sfm 30 {address}"))
 }
 
 /// Waits until a server that follows the repository has deployed the last commit.

@@ -2,7 +2,7 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{PageReader, distinct_responses, start_shop};
+use super::{PageReader, direct_response, distinct_responses, start_shop};
 use crate::groups::run_on_laptop;
 use crate::shop::wait_until;
 
@@ -11,7 +11,7 @@ fn servers_join_leave_reboot_and_upgrade_baton() {
     let Some(lab) = start_shop(&["web3"]) else { return };
     let mut reader = PageReader::new(&lab, "servers");
     reader.run_through("server list");
-    assert_eq!(distinct_responses(&lab, "web3:8000"), "v1");
+    assert_eq!(direct_response(&lab, "web3:8000"), "v1");
     reader.run_through("leave");
     lab["web3"].cut_power();
 
@@ -30,7 +30,7 @@ fn servers_join_leave_reboot_and_upgrade_baton() {
     );
     reader.run_through("baton upgrade");
     assert_eq!(web2.output("cksum </usr/bin/baton"), lab[LAPTOP].output("cksum </home/ann/baton"));
-    assert_eq!(distinct_responses(&lab, "web2:8000"), "v1");
+    assert_eq!(direct_response(&lab, "web2:8000"), "v1");
 }
 
 #[test]
@@ -49,5 +49,6 @@ fn mesh_recovers_from_losing_both_web_servers_one_after_the_other() {
     reader.advance_to("recover").run_with_input(&lab, &key).assert_code(0);
     reader.run_through("export");
     run_on_laptop(&lab, "printf v2 >VERSION && baton deploy", 0);
-    assert_eq!(distinct_responses(&lab, "shop.example web5:8000"), "v2v2");
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v2");
+    assert_eq!(direct_response(&lab, "web5:8000"), "v2");
 }
