@@ -73,6 +73,11 @@ fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
 
 /// Requests a page, and follows its redirects within the site.
 pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
+    check_with_intended(group, page, &[]).await
+}
+
+/// Like [`check`], but a status among `intended` is no failure.
+async fn check_with_intended(group: &str, page: &Url, intended: &[u16]) -> SiteCheckResult {
     // A firewall that is meant to keep this machine out must not excuse an error that all visitors get.
     let broken_result = |topic: &str, symptom: &str, fix: &str| {
         SiteCheckResult::Broken(
@@ -82,8 +87,9 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
                 .with_fix(Fix::manual(fix)),
         )
     };
-    let error_status = |status: u16| {
-        broken_result(&status.to_string(), &format!("answers {status}"), SERVER_ERROR_FIX)
+    let error_status = |status: u16| match intended.contains(&status) {
+        true => SiteCheckResult::Reachable,
+        false => broken_result(&status.to_string(), &format!("answers {status}"), SERVER_ERROR_FIX),
     };
     let unknown_result = |reason: String| {
         SiteCheckResult::Unknown(format!("{group}: {page} was not checked from outside: {reason}"))
@@ -255,10 +261,8 @@ pub async fn check_deployed(context: &ClientContext, name: &GroupName) -> Result
         // The status is older than the release, which may declare this response as intended. The second
         // request allows for a balancer that has only just got its first servers.
         let views = context.client.sites(name).await.unwrap_or_default();
-        match views.iter().any(|view| view.is_intended) {
-            true => SiteCheckResult::Reachable,
-            false => check(name.as_str(), &url).await,
-        }
+        let intended = views.iter().filter(|view| view.is_intended).filter_map(|view| view.status);
+        check_with_intended(name.as_str(), &url, &Vec::from_iter(intended)).await
     };
     match context.await_step(&step, checks).await {
         SiteCheckResult::Reachable => {}
@@ -273,4 +277,35 @@ pub async fn check_deployed(context: &ClientContext, name: &GroupName) -> Result
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn intended_status_excuses_no_other_failure() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("http://{}/", listener.local_addr().unwrap())).unwrap();
+        let server = tokio::spawn(async move {
+            for status in [503, 502] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                let response = format!("HTTP/1.1 {status} Down\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let failure = async || match check_with_intended("web", &url, &[503]).await {
+            SiteCheckResult::Broken(problem) => Some(problem.fact()),
+            SiteCheckResult::Reachable => None,
+            SiteCheckResult::Unknown(reason) => panic!("{reason}"),
+        };
+        assert_eq!(failure().await, None);
+        assert_eq!(failure().await.unwrap(), "site:502");
+        server.await.unwrap();
+        assert_eq!(failure().await.unwrap(), "site:outside");
+    }
 }
