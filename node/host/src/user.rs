@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Stdio};
 
-use nix::unistd::{Uid, User};
+use nix::unistd::{Group, Uid, User};
 
 const NAME_BYTES_MAX: usize = 31;
 
@@ -51,6 +51,11 @@ pub fn id(user: &str) -> io::Result<u32> {
 /// Like [`id`], but a number needs no entry in the user database. A container's user has none.
 pub fn id_or_number(user: &str) -> io::Result<u32> {
     user.parse().or_else(|_| id(user))
+}
+
+/// Returns the GID for a group's name or number, or `None` if no group has that name.
+pub fn group_id(group: &str) -> Option<u32> {
+    group.parse().ok().or_else(|| Some(Group::from_name(group).ok()??.gid.as_raw()))
 }
 
 /// Looks up a user by name or by number.

@@ -78,7 +78,7 @@ pub(crate) fn unwritable_storage(group: &GroupName, config: &GroupConfig) -> Opt
     directory.outermost_persist_paths().find_map(|path| {
         let storage = MountedStorage::open(&directory, path)?;
         let path = directory.local_files().join(path).display().to_string();
-        match storage.is_closed_to(&users, crate::systemd::unit_file::has_custom_groups(&config.unit)) {
+        match storage.is_closed_to(&users, &crate::systemd::unit_file::custom_groups(&config.unit)) {
             Ok(false) => None,
             Ok(true) => Some(format!(
                 "the service's user {name} cannot write to the storage at {path}. Run there, or on the file server in \

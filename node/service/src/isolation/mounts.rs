@@ -47,15 +47,15 @@ impl MountedStorage {
         }
     }
 
-    /// Returns whether none of `users` can write here, even after [`Self::claim`]. If the admin has
-    /// given the unit `further_groups`, the storage's group is assumed to be among them.
-    pub(super) fn is_closed_to(&self, users: &[u32], further_groups: bool) -> io::Result<bool> {
+    /// Returns whether none of `users` can write here, even after [`Self::claim`]. Their unit gives
+    /// them `unit_groups`.
+    pub(super) fn is_closed_to(&self, users: &[u32], unit_groups: &[u32]) -> io::Result<bool> {
         if self.is_unclaimed() {
             return Ok(false);
         }
         let storage_group = self.0.file().metadata()?.gid();
         for user in users {
-            let is_member = further_groups
+            let is_member = unit_groups.contains(&storage_group)
                 || ProcessUser::from_name(&user.to_string())
                     .is_ok_and(|it| it.is_in(storage_group));
             // A file server may map the ids, so the mode alone does not tell.

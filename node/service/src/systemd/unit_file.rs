@@ -243,16 +243,20 @@ pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()>
     if second.exists() { Ok(()) } else { symlink(first, second) }
 }
 
-/// Returns whether a drop-in file names groups for the unit. systemd cannot tell before the unit
-/// exists.
-pub(crate) fn has_custom_groups(unit: &UnitConfig) -> bool {
+/// Returns the ids of the groups that drop-in files name for the unit. systemd cannot tell before
+/// the unit exists.
+pub(crate) fn custom_groups(unit: &UnitConfig) -> Vec<u32> {
     let files = Path::new(UNIT_DIR).join(format!("{}.d", unit.name)).read_dir();
-    let mut texts =
+    let texts =
         files.into_iter().flatten().flatten().flat_map(|it| std::fs::read_to_string(it.path()));
-    texts.any(|text| {
-        text.lines()
-            .any(|line| line.starts_with("Group=") || line.starts_with("SupplementaryGroups="))
-    })
+    texts.flat_map(|text| groups_in(&text)).collect()
+}
+
+fn groups_in(drop_in: &str) -> Vec<u32> {
+    let settings = drop_in.lines().filter_map(|line| line.split_once('='));
+    let lists = settings.filter(|(key, _)| matches!(key.trim(), "Group" | "SupplementaryGroups"));
+    let names = lists.flat_map(|(_, names)| names.split_whitespace());
+    names.filter_map(baton_host::user::group_id).collect()
 }
 
 /// Writes the file of any unit, and returns whether it has changed.
@@ -346,6 +350,12 @@ mod tests {
             check_privileges(&unit, &run("sh", "LD_PRELOAD")).unwrap_err().contains("LD_PRELOAD")
         );
         check_privileges(&unit, &run("./+sh", "LDAP_HOST")).unwrap();
+    }
+
+    #[test]
+    fn drop_in_grants_only_the_groups_that_it_names() {
+        let text = "[Service]\nGroup = 33\n#Group=34\nUser=35\nSupplementaryGroups=root 36 no-such";
+        assert_eq!(groups_in(text), [33, 0, 36]);
     }
 
     #[test]

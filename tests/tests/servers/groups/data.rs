@@ -206,6 +206,9 @@ fn service_can_write_to_shared_storage_of_root_and_doctor_finds_a_lost_mount() {
         server.output(&format!("mkdir -p {uploads} && mount --bind /mnt/shared/uploads {uploads}"));
     }
     let deploy = |code| run_logged(web, "baton deploy ./shop -g web --version v1", code);
+    let drop_ins = "/etc/systemd/system/baton-web.service.d";
+    web.output(&format!("mkdir -p {drop_ins}"));
+    web.put_file(&format!("{drop_ins}/adm.conf"), "[Service]\nSupplementaryGroups=adm\n");
     for (group, mode) in [("www-data", 775), ("root", 775), ("root", 755)] {
         web.output(&format!("cd /mnt/shared && chgrp {group} uploads && chmod {mode} uploads"));
         assert!(deploy(2).contains(&format!("baton-web cannot write to the storage at {uploads}")));
