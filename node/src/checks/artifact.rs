@@ -1,5 +1,6 @@
 //! Whether a plain release is a broken download. It has no probe that would show that.
 
+use baton_api::fix::Fix;
 use baton_api::problem::{Problem, ProblemKind};
 use baton_api::view::format_bytes;
 
@@ -23,10 +24,15 @@ pub(super) fn empty_files(facts: &Facts) -> Vec<Problem> {
         findings.push((version, "all files of the release have 0 bytes".to_owned()));
     }
     let problems = findings.into_iter().filter_map(|(topic, text)| {
-        ProblemKind::EmptyFile
-            .blocker(format!("{text}. A download or an export may have failed"))
-            .with_topic(topic)
-            .unless_intended(facts.intentions(), "if it is meant to be empty")
+        let problem = ProblemKind::EmptyFile
+            .blocker(format!("{text}. A download or an export may have failed"));
+        // A planned release may have no version yet, and a fact needs a subject.
+        if topic.is_empty() {
+            return Some(
+                problem.with_fix(Fix::manual("if it is meant to be empty, add --version")),
+            );
+        }
+        problem.with_topic(topic).unless_intended(facts.intentions(), "if it is meant to be empty")
     });
     problems.collect()
 }

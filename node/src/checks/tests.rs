@@ -85,6 +85,16 @@ fn small_file_among_others_may_become_empty() {
 }
 
 #[test]
+fn empty_files_without_a_version_are_offered_no_fact() {
+    let mut facts = two_servers();
+    (facts.release.source_kind, facts.release.is_empty) = (SourceKind::Plain, true);
+    let fix = |facts: &Facts| run(facts)[0].fixes[0].to_string();
+    assert!(fix(&facts).ends_with("add --version"));
+    facts.release.version = "v1".to_owned();
+    assert!(fix(&facts).ends_with("--intended empty-file:v1"));
+}
+
+#[test]
 fn printed_fact_lifts_each_stop_that_offers_one() {
     let mut facts = two_servers();
     facts.release.emptied_files.insert("model.bin".to_owned(), 1 << 20);

@@ -49,6 +49,7 @@ pub(crate) enum ChangeKind {
 #[derive(Debug, Default)]
 pub(crate) struct ReleaseFacts {
     pub(crate) change: ChangeKind,
+    /// Empty for files that have no version yet.
     pub(crate) version: String,
     /// `None` if this node lacks the release's files.
     pub(crate) traits: Option<ReleaseTraits>,
@@ -98,7 +99,7 @@ impl ReleaseFacts {
         }
         let entries = source.entries(store)?;
         Ok(Self {
-            version: source.version.as_ref().map_or("VERSION", Version::as_str).to_owned(),
+            version: source.version.as_ref().map(Version::to_string).unwrap_or_default(),
             source_kind: source.kind,
             is_empty: entries.iter().filter_map(file_size).all(|size| size == 0),
             emptied_files: emptied_files(&entries, store, stable),

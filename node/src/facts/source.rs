@@ -16,6 +16,8 @@ use baton_upload::UploadReceiver;
 pub(crate) struct PlannedSource {
     /// Directory or release file.
     pub(crate) path: PathBuf,
+    /// Paths that belong to the server, if `path` is the directory of the group's service.
+    pub(crate) excluded_paths: Vec<PathBuf>,
     pub(crate) kind: SourceKind,
     /// Upload whose files stand for those in `path`.
     pub(crate) upload: Option<ChunkHash>,
@@ -42,7 +44,8 @@ impl PlannedSource {
     /// Lists the files with their sizes. Only those of an upload have their chunks.
     pub(super) fn entries(&self, store: &Store) -> Result<Vec<ManifestEntry>, String> {
         let Some(upload) = self.upload else {
-            return Ok(walk::walk(&self.path, &[]).map_err(|error| error.to_string())?.entries);
+            let listing = walk::walk(&self.path, &self.excluded_paths);
+            return Ok(listing.map_err(|error| error.to_string())?.entries);
         };
         let files = UploadReceiver::for_admins(store.root()).and_then(|it| it.packed_files(upload));
         Ok(files.map_err(|error| error.message)?.0)

@@ -40,7 +40,11 @@ pub(crate) async fn plan(
 ) -> Reply<RolloutPlan> {
     let PlanRequest { group, source_kind: kind, upload, version, .. } = body;
     let options = PlanOptions { allow_downtime: body.allow_downtime, canary: body.canary };
-    let source = body.directory.map(|path| PlannedSource { path, kind, upload, version });
+    let source = body.directory.map(|path| {
+        let unit = node.unit(&group).filter(|unit| unit.directory == path);
+        let excluded_paths = unit.map(|unit| unit.persist.clone()).unwrap_or_default();
+        PlannedSource { path, excluded_paths, kind, upload, version }
+    });
     let mut rejections = Vec::new();
     let planned_release = match (body.release, &source) {
         (Some(release), _) => PlannedRelease::Release(release),
