@@ -88,10 +88,10 @@ fn small_file_among_others_may_become_empty() {
 fn empty_files_without_a_version_are_offered_no_fact() {
     let mut facts = two_servers();
     (facts.release.source_kind, facts.release.is_empty) = (SourceKind::Plain, true);
-    let fix = |facts: &Facts| run(facts)[0].fixes[0].to_string();
-    assert!(fix(&facts).ends_with("add --version"));
+    let fix = |facts: &Facts| run(facts).remove(0).fixes.remove(0);
+    assert!(fix(&facts).hint.unwrap().ends_with("add --version"));
     facts.release.version = "v1".to_owned();
-    assert!(fix(&facts).ends_with("--intended empty-file:v1"));
+    assert!(fix(&facts).to_string().ends_with("--intended empty-file:v1"));
 }
 
 #[test]
