@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::SettingsView;
 
-/// How long a change is tried again while other changes get in first.
-pub const CONFLICT_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(5);
-
 /// Present document of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -2,6 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+/// Attempts of a change while other changes get in first. A time limit would allow a slow attempt
+/// no second one.
+const CONFLICT_ATTEMPTS_MAX: u32 = 20;
+const CONFLICT_DELAY: Duration = Duration::from_millis(250);
+
 /// Why a check has no result.
 pub enum Unmet<E> {
     /// The condition may still come true. The wait ends with this error at its timeout.
@@ -62,6 +67,21 @@ pub fn block_until<T, E>(
     }
 }
 
+/// Repeats a change, which reads what it replaces anew each time, while it ends in a conflict.
+pub async fn retry_while<T, E, F: Future<Output = Result<T, E>>>(
+    is_conflict: impl Fn(&E) -> bool,
+    mut change: impl FnMut() -> F,
+) -> Result<T, E> {
+    for _ in 1..CONFLICT_ATTEMPTS_MAX {
+        match change().await {
+            Err(error) if is_conflict(&error) => {}
+            result => return result,
+        }
+        tokio::time::sleep(CONFLICT_DELAY).await;
+    }
+    change().await
+}
+
 /// Returns `Ok` if the condition holds, and otherwise the error for the timeout.
 pub fn require<E>(condition: bool, error: impl FnOnce() -> E) -> Result<(), Unmet<E>> {
     if condition { Ok(()) } else { Err(Unmet::NotYet(error())) }
@@ -74,6 +94,19 @@ fn finish<T, E>(result: Result<T, Unmet<E>>) -> Result<T, E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_a_conflict_is_repeated_and_a_limited_number_of_times() {
+        for (error, expected) in [("refused", 1), ("conflict", CONFLICT_ATTEMPTS_MAX)] {
+            let mut attempts = 0;
+            let change = || {
+                attempts += 1;
+                std::future::ready(Err::<(), _>(error))
+            };
+            assert_eq!(retry_while(|error| *error == "conflict", change).await, Err(error));
+            assert_eq!(attempts, expected);
+        }
+    }
 
     #[test]
     fn wait_ends_with_the_result_a_failure_or_the_last_message() {

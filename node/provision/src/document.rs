@@ -1,9 +1,9 @@
 //! Changes a group's document on a server, without overwriting what someone else changes meanwhile.
 
 use baton_api::client::ApiClient;
-use baton_api::document::{CONFLICT_TIMEOUT, DocumentRequest, DocumentView};
+use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
-use baton_api::wait::{Unmet, wait_until};
+use baton_api::wait::retry_while;
 use baton_base::id::GroupName;
 use baton_document::GroupDocument;
 
@@ -11,13 +11,7 @@ use baton_document::GroupDocument;
 pub async fn retry_conflicts<T, F: Future<Output = Result<T, CommandError>>>(
     change: impl Fn() -> F,
 ) -> Result<T, CommandError> {
-    let attempt = || async {
-        change().await.map_err(|failed| match failed.exit {
-            Exit::Conflict => Unmet::NotYet(failed),
-            _ => Unmet::Failed(failed),
-        })
-    };
-    wait_until(CONFLICT_TIMEOUT, attempt).await
+    retry_while(|error: &CommandError| error.exit == Exit::Conflict, change).await
 }
 
 /// Applies `edit` to the document. It provisions no server, and does not check that new servers are

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_api::document::{CONFLICT_TIMEOUT, DocumentRequest, DocumentView};
+use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::fix::Fix;
 use baton_api::request::{Accepted, GroupRequest};
 use baton_api::settings::DefinitionRequest;
-use baton_api::wait::{Unmet, require, wait_until};
+use baton_api::wait::{require, retry_while, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_document::policy::RolloutStrategy;
@@ -109,13 +109,8 @@ async fn edit(
         let time_zone = Ok(request.document.policy.time_zone.clone());
         submit_document(node, request, time_zone).await
     };
-    let until_settled = || async {
-        attempt().await.map_err(|error| match error.kind {
-            ApiErrorKind::Conflict => Unmet::NotYet(error),
-            _ => Unmet::Failed(error),
-        })
-    };
-    wait_until(CONFLICT_TIMEOUT, until_settled).await.map(|_| Json(Accepted::default()))
+    let is_conflict = |error: &ApiError| error.kind == ApiErrorKind::Conflict;
+    retry_while(is_conflict, attempt).await.map(|_| Json(Accepted::default()))
 }
 
 /// `time_zone` is the rule for the document's time zone, in case that changes.
