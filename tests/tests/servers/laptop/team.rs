@@ -47,7 +47,8 @@ fn project_tracks_two_meshes_despite_identical_host_names_and_noisy_logins() {
     );
     let known = run_on_laptop(&lab, "baton connect", 0);
     assert!(
-        known.contains("on dev@web1, or else dev@web3\n") && known.contains("baton --mesh staging"),
+        known.contains("through dev@web1, or else dev@web3\n")
+            && known.contains("baton --mesh staging"),
         "{known}"
     );
     run_on_laptop(&lab, "baton --ssh dev@web3 leave && ! baton connect | grep web3", 0);
@@ -103,6 +104,6 @@ fn two_commands_replace_a_lost_founder_and_a_new_key_needs_confirmation() {
     );
     assert_contains_all(
         &run_on_laptop(&lab, "baton connect", 0),
-        &["on dev@web3, or else dev@web4, or else dev@web2\n"],
+        &["through dev@web3, or else dev@web4, or else dev@web2\n"],
     );
 }
