@@ -81,12 +81,7 @@ pub(super) fn all() -> ApiRouter {
         .add(routes::releases(), async |State(node): NodeExtractor| {
             inspect(&node, |it, _| view::releases(it)).await
         })
-        .add(routes::jobs(), async |State(node): NodeExtractor| {
-            inspect(&node, |node_state, _| {
-                view::jobs(node_state.cluster(), baton_host::clock::wall())
-            })
-            .await
-        })
+        .add(routes::jobs(), groups::jobs)
         .add(routes::permits(), async |State(node): NodeExtractor| {
             inspect(&node, |it, _| view::permits(it)).await
         })

@@ -1,5 +1,7 @@
 //! Handlers for a group and its service.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::fix::Fix;
@@ -15,10 +17,28 @@ use super::{Body, MonitorExtractor, NodeExtractor, Query, Reply, inspect, parse_
 use baton_api::error::ApiError;
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::view;
+use baton_api::wait::{require, wait_until};
 use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
 use baton_balancer::state_file;
 use baton_service::environment::ServiceEnvironment;
 use baton_service::output::{DEFAULT_LINES, LINES_MAX};
+
+/// The leader schedules the jobs of a release within a second after its rollout is done.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) async fn jobs(State(node): NodeExtractor) -> Reply<Vec<view::JobView>> {
+    let is_scheduled = || async {
+        let is_current = node.inspect(|state, _| {
+            let cluster = state.cluster();
+            (cluster.groups().values())
+                .all(|group| group.job_schedule.is_up_to_date(cluster.desired_jobs(group)))
+        });
+        require(is_current.await != Some(false), || ())
+    };
+    // Without a leader, the schedule in the log stays in force.
+    let _ = wait_until(SCHEDULING_TIMEOUT, is_scheduled).await;
+    inspect(&node, |state, _| view::jobs(state.cluster(), baton_host::clock::wall())).await
+}
 
 pub(crate) async fn balancer(
     State(node): NodeExtractor,
