@@ -20,7 +20,8 @@ pub(super) fn closable(facts: &Facts) -> Vec<Problem> {
         // Anybody can pose as a balancer, and must not stop the deployments to a closed port by that.
         let strangers = server.ports.unknown_balancers.iter().filter_map(|address| {
             let text = format!(
-                "{address} checks the service like a balancer, but only the balancers that baton knows may reach its ports"
+                "{address} checks the service like a balancer, but only the balancers that baton knows may reach its ports. \
+                 If you have just moved it to another port, wait a minute"
             );
             let problem = ProblemKind::OpenPort.blocker(text).with_topic(address.to_string());
             Problem { blocks: !server.ports.is_closed, ..problem }.unless_intended(facts.intentions(), "to let it in")

@@ -7,6 +7,7 @@ use super::{
     CLOUD_GUIDE, RELEASE, assert_none_failed, configure_balancer, deploy, run_on_laptop, start,
     start_users, wait_for,
 };
+use crate::shop::wait_until;
 
 const BOTH: [&str; 2] = ["web1", "web2"];
 
@@ -68,6 +69,10 @@ fn two_slots_behind_caddy_are_rejected_with_a_working_alternative() {
     run_on_laptop(&lab, &format!("baton group create web --behind {} --yes", cloud.address), 0);
     assert_none_failed(&lab, 100);
     serve(caddyfile(CLOUD_GUIDE));
+    // The servers remember for a minute that Caddy has checked the port that will close.
+    wait_until(150, "the plan passes", || {
+        lab[LAPTOP].run_as_user("sleep 2; baton plan -g web").code == 0
+    });
     deploy(&lab, "v3", 0);
     assert_none_failed(&lab, 500);
     cloud.output("curl -sf http://web1:7401/ && curl -sf http://web1:7401/web && ! curl -sf http://web1:7401/web:1");
