@@ -43,6 +43,7 @@ fn only_allowed_servers_are_added_and_a_harmful_reload_is_undone() {
     let before = shop.0["lb1"].output(&format!("cat {HAPROXY_CONFIG}"));
     let token = shop.0["web1"].output("baton token --group web --uses 2");
     shop.grow(&["web4"], &token);
+    wait_until(60, "web4 serves", || shop.servers_running("v1").len() == 4);
     shop.wait_for_problem("cannot add web4: with the new file");
     assert_eq!(shop.0["lb1"].output(&format!("cat {HAPROXY_CONFIG}")), before);
     shop.wait_for_balancer_servers(&["web1", "web2", "web3"]);
