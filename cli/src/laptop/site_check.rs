@@ -258,8 +258,7 @@ pub async fn check_deployed(context: &ClientContext, name: &GroupName) -> Result
         if !matches!(result, SiteCheckResult::Broken(_)) {
             return result;
         }
-        // The status is older than the release, which may declare this response as intended. The second
-        // request allows for a balancer that has only just got its first servers.
+        // The status is older than the release, which may declare this response as intended.
         let views = context.client.sites(name).await.unwrap_or_default();
         let intended = views.iter().filter(|view| view.is_intended).filter_map(|view| view.status);
         check_with_intended(name.as_str(), &url, &Vec::from_iter(intended)).await

@@ -9,7 +9,8 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::RolloutQuery;
 use baton_api::shell::suggest;
-use baton_api::view::{RolloutState, first_line};
+use baton_api::view::{RolloutState, SiteView, first_line};
+use baton_api::wait::observe_until;
 
 /// Between these bounds, the polls make a wait at most a twentieth longer.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -26,6 +27,9 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the log may have no leader before the wait ends: enough for many elections.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a balancer may take to send to the first servers of a group.
+const FIRST_SERVERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits for the end of a rollout, and reports its progress. Without an id, this is the group's
 /// last rollout. Ctrl-C ends only the wait.
@@ -67,6 +71,16 @@ async fn watch_rollout(
     }
 }
 
+/// Returns what each balancer answers for the group's site. A rollout does not wait for the balancers
+/// to take up a server that was not in service, and without a server they answer 502 or 503.
+async fn visit_sites(context: &ClientContext, group: &GroupName) -> Vec<SiteView> {
+    let has_servers =
+        |site: &SiteView| site.problem.is_none() || !matches!(site.status, Some(502 | 503));
+    // The rollout is done even if this request fails.
+    let visit = || async { context.client.sites(group).await.unwrap_or_default() };
+    observe_until(FIRST_SERVERS_TIMEOUT, visit, |sites| sites.iter().all(has_servers)).await
+}
+
 async fn poll_rollout(
     context: &ClientContext,
     mut reporter: Box<dyn RolloutReporter>,
@@ -89,8 +103,7 @@ async fn poll_rollout(
                 rollout_id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = exit_code(view.phase, view.back, view.paused_by_person) {
                     if exit == Exit::Done {
-                        // The rollout is done even if this request fails.
-                        view.sites = context.client.sites(group).await.unwrap_or_default();
+                        view.sites = visit_sites(context, group).await;
                     }
                     reporter.finish(&view);
                     return Ok(exit);
