@@ -92,8 +92,9 @@ fn team_moves_from_its_own_scripts_to_baton_grows_and_uninstalls_it() {
     put_shop(web, "/root/build", "v3");
     let rejection = web.shell("baton deploy ./build -g web").assert_code(2).stderr;
     assert!(rejection.contains("baton deploy /srv/shop -g web"), "{rejection}");
-    web.output("baton deploy /srv/shop -g web --version v2 && baton plan ./build -g web");
-    web.output("touch /srv/shop/uploads/cat && baton plan /srv/shop -g web --version v2");
+    web.output("baton release seed /srv/shop --service shop --version own");
+    web.output("touch /srv/shop/uploads/cat && baton plan /srv/shop -g web --version own");
+    web.output("baton deploy /srv/shop -g web && baton plan ./build -g web");
     lab["web3"].output("systemctl stop shop && rm /srv/shop/shop.js");
     lab["web3"].put_file("/etc/baton/node.toml", web.output("cat /etc/baton/node.toml"));
     for step in steps(OPERATION, "Add a server") {
