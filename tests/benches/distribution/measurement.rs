@@ -49,13 +49,11 @@ pub fn measure(
     workload.write_files(&site.files(), 0);
     tool.prepare(&mut site);
     if workload.scenario == WorkloadScenario::Update {
-        if tool.uses_previous_version() {
-            distribute(&mut site, tool);
-        }
+        distribute(&mut site, tool);
         workload.write_files(&site.files(), 1);
     }
     let (before, crossed) = (site.network.traffic(), site.network.cross_zone_bytes());
-    // The commands that seed or pack are children of this process.
+    // The commands that seed are children of this process.
     let cpu_time =
         |site: &Testbed| site.network.cpu_time() + children_cpu_time(std::process::id()).unwrap();
     let processor = cpu_time(&site);

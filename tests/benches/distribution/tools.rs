@@ -17,8 +17,6 @@ const PEER_PORT: u16 = 6881;
 /// File that shows that another tool has completed the copy on a host.
 const DONE_MARKER: &str = "done";
 
-const ARCHIVE: &str = "archive.tar.zst";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferTool {
     Baton,
@@ -26,8 +24,6 @@ pub enum TransferTool {
     Baseline,
     /// BitTorrent, without encryption.
     Aria2,
-    /// Like `Aria2`, with a `tar.zst` that the seed packs and each receiver unpacks.
-    Aria2WithArchive,
     /// A connection to each receiver, without encryption.
     Rsync,
     /// Like `Rsync`, with `-z`.
@@ -41,7 +37,6 @@ impl fmt::Display for TransferTool {
         match self {
             Self::RsyncOverSsh => f.write_str("rsync over ssh"),
             Self::RsyncCompressed => f.write_str("rsync -z"),
-            Self::Aria2WithArchive => f.write_str("aria2 with tar.zst"),
             _ => f.write_str(&format!("{self:?}").to_lowercase()),
         }
     }
@@ -53,16 +48,10 @@ impl TransferTool {
         let programs: &[&str] = match self {
             Self::Baton | Self::Baseline => &[],
             Self::Aria2 => &["aria2c", "mktorrent", "python3", "curl"],
-            Self::Aria2WithArchive => &["aria2c", "mktorrent", "python3", "curl", "zstd"],
             Self::Rsync | Self::RsyncCompressed => &["rsync"],
             Self::RsyncOverSsh => &["rsync", "ssh", "ssh-keygen", "sshd"],
         };
         programs.iter().all(|program| find_installed(program).is_some())
-    }
-
-    /// Returns whether the tool gains from the previous version on the receivers.
-    pub fn uses_previous_version(self) -> bool {
-        !matches!(self, Self::Aria2 | Self::Aria2WithArchive)
     }
 
     /// Starts the daemons that would already be running before a release, and waits until they are
@@ -70,7 +59,7 @@ impl TransferTool {
     pub fn prepare(self, site: &mut Testbed) {
         match self {
             Self::Baton | Self::Baseline => form_mesh(site),
-            Self::Aria2 | Self::Aria2WithArchive => start_tracker(site),
+            Self::Aria2 => start_tracker(site),
             Self::Rsync | Self::RsyncCompressed => {
                 site.work.timed_hosts().for_each(|host| start_rsync(site, host))
             }
@@ -89,8 +78,7 @@ impl TransferTool {
                 let seed = format!("release seed source --version v{}", site.send_count);
                 run(&mut site.command(0, &site.baton, &seed)).assert_code(0);
             }
-            Self::Aria2 => start_peers(site, FILES, &format!("touch \"$home/{DONE_MARKER}\"")),
-            Self::Aria2WithArchive => send_archive(site),
+            Self::Aria2 => start_peers(site),
             Self::Rsync | Self::RsyncCompressed | Self::RsyncOverSsh => {
                 site.work.timed_hosts().for_each(|host| {
                     let address = ShapedNetwork::address(host);
@@ -185,30 +173,13 @@ fn start_tracker(site: &mut Testbed) {
     site.retry_until_success(0, "curl", "--fail --noproxy * localhost/announce");
 }
 
-/// Packs the files, and distributes the archive. Each receiver waits on a named pipe to unpack it,
-/// so that its CPU time is counted.
-fn send_archive(site: &mut Testbed) {
-    let pack = format!("tar -C source -c {FILES} | zstd -T0 >source/{ARCHIVE}");
-    run(site.command(0, "sh", "-c").arg(pack)).assert_code(0);
-    for host in site.work.timed_hosts() {
-        run(&mut site.command(host, "mkfifo", &format!("{host}/arrived"))).assert_code(0);
-        let mut unpack = site.command(host, "sh", "-ec");
-        unpack.arg(format!(
-            "cd {host}; read line <arrived; tar --zstd -xf {ARCHIVE}; touch {DONE_MARKER}"
-        ));
-        site.launch(host, unpack);
-    }
-    start_peers(site, ARCHIVE, "echo >\"$home/arrived\"");
-}
-
-/// Distributes a file or directory in `source`. Each receiver then runs `on_complete`.
-fn start_peers(site: &mut Testbed, name: &str, on_complete: &str) {
+fn start_peers(site: &mut Testbed) {
     let tracker = ShapedNetwork::address(0);
     let torrent = format!(
-        "--piece-length=18 --announce=http://{tracker}/announce --output=torrent source/{name}"
+        "--piece-length=18 --announce=http://{tracker}/announce --output=torrent source/{FILES}"
     );
     run(&mut site.command(0, "mktorrent", &torrent)).assert_code(0);
-    site.write("mark", format!("#!/bin/sh\nhome=${{3%%/{name}*}}\n{on_complete}\n"), 0o755);
+    site.write("mark", format!("#!/bin/sh\ntouch \"${{3%%/{FILES}*}}/{DONE_MARKER}\"\n"), 0o755);
     let common = format!(
         "--no-conf --no-proxy={tracker} --listen-port={PEER_PORT} --enable-dht=false --seed-ratio=0 --file-allocation=none \
          --bt-max-peers=0 --bt-request-peer-speed-limit=1000M --bt-tracker-interval=2 --torrent-file=torrent"

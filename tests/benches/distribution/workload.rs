@@ -3,12 +3,10 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use baton_tests::corpus::{Artifact, CORPUS, JAR, LAYER, NODE_MODULES, VENV};
+use baton_tests::corpus::{Artifact, CORPUS, LAYER, VENV};
 use baton_tests::shaped_network::HostLink;
 
-use crate::tools::TransferTool::{
-    self, Aria2, Aria2WithArchive, Rsync, RsyncCompressed, RsyncOverSsh,
-};
+use crate::tools::TransferTool::{self, Aria2, Rsync, RsyncCompressed, RsyncOverSsh};
 
 /// Content, hosts and links of a measurement. Speeds are in Mbit/s.
 #[derive(Clone, Copy)]
@@ -98,19 +96,11 @@ pub fn all() -> Vec<Workload> {
         other_tools: &[],
         ..workload
     };
-    let twenty = |name, workload| Workload {
-        name,
-        receivers: 20,
-        other_tools: &[Aria2WithArchive],
-        ..workload
-    };
-    let real_workloads: [(Workload, &[Artifact]); 7] = [
+    let real_workloads: [(Workload, &[Artifact]); 5] = [
         (first, &CORPUS),
-        (twenty("first-twenty", first), &[NODE_MODULES]),
         (unlimited("first-unlimited", first), &[VENV]),
         (next, &CORPUS),
         (Workload { name: "next-image", ..next }, &[LAYER]),
-        (twenty("next-twenty", next), &[JAR]),
         (unlimited("next-unlimited", next), &CORPUS),
     ];
     let real_workloads = real_workloads.into_iter().flat_map(|(workload, artifacts)| {

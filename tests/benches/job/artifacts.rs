@@ -108,16 +108,22 @@ impl Tool {
             }
         };
         [0, 1].map(|version| {
-            laptop.output(if matches!(self, Self::FreshBaton(_)) { "rm -rf build .cache" } else { "rm -rf build" });
+            laptop.output(if matches!(self, Self::FreshBaton(_)) {
+                "rm -rf build .cache"
+            } else {
+                "rm -rf build"
+            });
             copy_tree(&artifact.directory(version), laptop);
             limit_rate(laptop, MBIT[version]);
             let (bytes_before, mut output) = (link_bytes(laptop), String::new());
             let seconds = time_seconds(|| output = laptop.output(&format!("{command} 2>&1")));
             let megabytes = (link_bytes(laptop) - bytes_before) as f64 / 1e6;
-            output.lines().filter(|line| line.starts_with("uploaded")).for_each(|line| eprintln!("{group}: {line}"));
-            let list = |directory: &str| format!("cd {directory} && find -L . -name .baton -prune -o -type f -print0 | sort -z | xargs -0 cksum | cksum");
+            output
+                .lines()
+                .filter(|line| line.starts_with("uploaded"))
+                .for_each(|line| eprintln!("{group}: {line}"));
             let server = &lab[if self == Self::Rsync { "web1" } else { "web2" }];
-            assert_eq!(server.output(&list(&format!("/srv/{group}"))), laptop.output(&list("build")));
+            assert_eq!(checksum(server, &format!("/srv/{group}")), checksum(laptop, "build"));
             Transfer { megabytes, seconds }
         })
     }
@@ -127,8 +133,13 @@ fn group_name(artifact: &Artifact) -> String {
     artifact.name.replace('_', "-")
 }
 
+pub fn checksum(server: &LabServer, directory: &str) -> String {
+    let files = "find -L . -name .baton -prune -o -type f -print0 | sort -z";
+    server.output(&format!("cd {directory} && {files} | xargs -0 cksum | cksum"))
+}
+
 /// The files get the current time, as after a build.
-fn copy_tree(directory: &Path, laptop: &LabServer) {
+pub fn copy_tree(directory: &Path, laptop: &LabServer) {
     let mut tar = Command::new("tar")
         .arg("-cC")
         .arg(directory)
@@ -144,11 +155,12 @@ fn copy_tree(directory: &Path, laptop: &LabServer) {
     );
 }
 
-fn limit_rate(laptop: &LabServer, mbit: u32) {
+/// Limits what a machine sends.
+pub fn limit_rate(machine: &LabServer, mbit: u32) {
     let script = format!(
         "tc qdisc replace dev $(ip -o -4 address show scope global | cut -d ' ' -f 2) root tbf rate {mbit}mbit burst 32kb latency 100ms"
     );
-    let namespace = format!("--net={}", laptop.network_namespace().display());
+    let namespace = format!("--net={}", machine.network_namespace().display());
     run(Command::new("nsenter").args([&namespace, "sh", "-c", &script])).assert_code(0);
 }
 

@@ -7,6 +7,7 @@
 mod artifacts;
 mod daily;
 mod files;
+mod fleet;
 mod growth;
 mod latency;
 mod rolling;
@@ -42,6 +43,8 @@ enum Benchmark {
     Files(files::FilesOptions),
     /// The bytes that real artifacts take from a laptop or a CI runner, beside rsync.
     Artifacts(artifacts::ArtifactsOptions),
+    /// Real artifacts from a laptop to twenty servers, beside aria2 and rsync.
+    Fleet,
     /// An upload from a distant CI runner, as sources and as finished files.
     Upload,
     /// The latency of a service while its server receives a release.
@@ -58,6 +61,7 @@ fn main() {
         Benchmark::Files(options) => files::compare(&options, runs, alone),
         Benchmark::Growth(options) => growth::compare(&options, runs),
         Benchmark::Artifacts(options) => artifacts::compare(&options),
+        Benchmark::Fleet => fleet::compare(runs, alone),
         Benchmark::Upload => upload::compare(runs),
         Benchmark::Latency => latency::measure(runs),
     }

@@ -26,7 +26,7 @@ const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,c
 const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
 
 /// Packages of the servers on which benchmarks compare baton with other tools.
-const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git,postgresql";
+const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,haproxy,openssh-server,rsync,aria2,mktorrent,zstd,ansible,sudo,git,postgresql";
 
 /// Packages of a fresh server from a hosting provider.
 const BARE: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-server,sudo";
