@@ -105,7 +105,9 @@ impl Tool {
                 ))
             ),
         };
-        let seconds = time_seconds(|| _ = laptop.output(&command));
+        let mut output = String::new();
+        let seconds = time_seconds(|| output = laptop.output(&format!("{command} 2>&1")));
+        output.lines().filter(|line| line.starts_with("took")).for_each(|line| eprintln!("{line}"));
         let expected = checksum(laptop, "build");
         for server in lab.servers() {
             if self == Self::Aria2 {
