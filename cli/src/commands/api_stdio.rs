@@ -47,9 +47,9 @@ impl RootServices for LocalServices {
 /// `baton api-stdio`: serves the API, uploads and root calls on standard input and output.
 pub async fn run(globals: &GlobalOptions, calls: &'static [RootCalls]) -> CommandResult {
     let (input, output) = take_stdio().map_err(CommandError::error)?;
-    let stream = tokio::io::join(tokio::fs::File::from(input), tokio::fs::File::from(output));
+    let (input, output) = (tokio::fs::File::from(input), tokio::fs::File::from(output));
     let services = LocalServices { globals: globals.clone(), calls, receiver: OnceLock::new() };
-    gateway::serve(stream, globals.socket_path(), services).await.map(|()| Exit::Done)
+    gateway::serve(input, output, globals.socket_path(), services).await.map(|()| Exit::Done)
 }
 
 /// Returns standard input and output, and leaves `/dev/null` in their place. A program that a root

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use async_compression::tokio::write::ZstdEncoder;
 use axum::body::Body;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -61,12 +62,15 @@ struct Gateway {
     root_calls: TaskTracker,
 }
 
-/// Serves one laptop until it closes the stream.
+/// Serves one laptop until it closes the input.
+///
+/// The output is one zstd stream, because each poll of a rollout repeats most of the last response.
 ///
 /// A root call that has begun runs to its end, even if the laptop is gone: a package manager that
 /// is cut off leaves a server broken.
 pub async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    input: impl AsyncRead + Send + Unpin + 'static,
+    output: impl AsyncWrite + Send + Unpin + 'static,
     socket: PathBuf,
     services: impl RootServices,
 ) -> Result<(), CommandError> {
@@ -86,7 +90,7 @@ pub async fn serve(
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service)
+        .serve_connection(TokioIo::new(tokio::io::join(input, ZstdEncoder::new(output))), service)
         .await;
     root_calls.close();
     root_calls.wait().await;
@@ -137,7 +141,7 @@ mod tests {
 
     use futures::FutureExt as _;
     use hyper::body::Bytes;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
     use tokio::net::unix::pipe;
     use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -147,7 +151,8 @@ mod tests {
     use crate::exit::Exit;
     use crate::request::AdminRequest;
 
-    type Served = tokio::task::JoinHandle<Result<(), CommandError>>;
+    /// Ends with the gateway, and returns how many bytes it has sent.
+    type Served = tokio::task::JoinHandle<u64>;
 
     impl<F: Fn(String, Bytes, Caller) -> RootCall + Send + Sync + 'static> RootServices for F {
         fn call(&self, name: String, arguments: &[u8], caller: Caller) -> RootCall {
@@ -195,13 +200,16 @@ mod tests {
         let launch = move || {
             let ((requests, input), (output, responses)) =
                 (std::io::pipe().unwrap(), std::io::pipe().unwrap());
-            let stream = tokio::io::join(
-                pipe::Receiver::from_owned_fd(requests.into()).unwrap(),
-                pipe::Sender::from_owned_fd(responses.into()).unwrap(),
-            );
-            let (alive, ended) = oneshot::channel::<()>();
-            let served = serve(stream, socket.clone(), call_root.clone());
-            launched.send(tokio::spawn(async move { (served.await, alive).0 })).unwrap();
+            let requests = pipe::Receiver::from_owned_fd(requests.into()).unwrap();
+            let mut responses = pipe::Sender::from_owned_fd(responses.into()).unwrap();
+            let ((alive, ended), (sent, mut wire)) = (oneshot::channel::<()>(), duplex(4096));
+            let served = serve(requests, sent, socket.clone(), call_root.clone());
+            let gateway = async move {
+                let (_, bytes) = tokio::join!(served, tokio::io::copy(&mut wire, &mut responses));
+                drop(alive);
+                bytes.unwrap_or(u64::MAX)
+            };
+            launched.send(tokio::spawn(gateway)).unwrap();
             let exit = ended.map(|_| CommandError::error("web1: cut off")).boxed();
             Ok(GatewayProcess { input, output, exit })
         };
@@ -252,6 +260,19 @@ mod tests {
         let refused = channel.call_root::<()>("other", (), &Printed::default()).await.unwrap_err();
         assert_eq!((refused.message.as_str(), refused.exit), ("web1: no", Exit::Refused));
         assert_eq!(gateways.len(), 1);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn repeated_response_costs_few_bytes() {
+        let ((channel, mut gateways), console) =
+            (connect(PathBuf::new(), echo), Printed::default());
+        let text = String::from_iter((0..100).map(|byte| blake3::hash(&[byte]).to_string()));
+        for _ in 0..20 {
+            assert!(channel.call_root::<String>("echo", &text, &console).await.unwrap() == text);
+        }
+        drop(channel);
+        let bytes = gateways.recv().await.unwrap().await.unwrap();
+        assert!(bytes < 2 * text.len() as u64, "{bytes}");
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -314,7 +335,7 @@ mod tests {
         let moment = std::time::Duration::from_millis(200);
         assert!(tokio::time::timeout(moment, &mut gateway).await.is_err());
         may_end.notify_one();
-        let _ = gateway.await.unwrap();
+        gateway.await.unwrap();
         assert_eq!(ended.load(Ordering::Relaxed), 1);
     }
 }

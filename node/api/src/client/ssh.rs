@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{PipeReader, PipeWriter};
 use std::time::Duration;
 
+use async_compression::tokio::bufread::ZstdDecoder;
 use futures::future::{BoxFuture, FutureExt as _, Shared};
 use futures::{AsyncBufReadExt as _, StreamExt as _, TryStreamExt as _};
 use http_body_util::BodyExt as _;
@@ -16,6 +17,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::io::BufReader;
 use tokio::net::unix::pipe;
 use tokio::sync::Mutex;
 
@@ -158,8 +160,9 @@ impl SshChannel {
             return Ok(connection.clone());
         }
         let GatewayProcess { input, output, exit } = (self.launch)()?;
+        let output = pipe::Receiver::from_owned_fd(output.into()).map_err(CommandError::error)?;
         let stream = tokio::io::join(
-            pipe::Receiver::from_owned_fd(output.into()).map_err(CommandError::error)?,
+            ZstdDecoder::new(BufReader::new(output)),
             pipe::Sender::from_owned_fd(input.into()).map_err(CommandError::error)?,
         );
         // The handshake only writes, so the first request costs no round trip of its own.
