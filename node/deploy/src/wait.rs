@@ -9,7 +9,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::RolloutQuery;
 use baton_api::shell::suggest;
-use baton_api::view::{RolloutState, SiteView, first_line};
+use baton_api::view::{RolloutState, RolloutView, SiteView, first_line};
 use baton_api::wait::observe_until;
 
 /// Between these bounds, the polls make a wait at most a twentieth longer.
@@ -39,26 +39,35 @@ pub async fn wait(
     rollout_id: Option<String>,
     timeout: Duration,
 ) -> CommandResult {
-    watch_rollout(context, context.console.rollout_reporter(), group, rollout_id, timeout).await
+    let mut reporter = context.console.rollout_reporter();
+    let wait = async {
+        let (exit, mut view) =
+            poll_rollout(context, &mut *reporter, group, rollout_id, timeout).await?;
+        if exit == Exit::Done {
+            view.sites = visit_sites(context, group).await;
+        }
+        reporter.finish(&view);
+        check_balancers(&view.sites).map(|()| exit)
+    };
+    until_interrupted(group, wait).await
 }
 
-/// Like [`wait`], for a command that prints a result of its own.
+/// Waits for a rollout that is one step of a command, which prints a result of its own.
 pub async fn wait_silently(
     context: &ClientContext,
     group: &GroupName,
     rollout_id: Option<String>,
     timeout: Duration,
 ) -> CommandResult {
-    watch_rollout(context, Box::new(SilentReporter), group, rollout_id, timeout).await
+    let wait = async {
+        Ok(poll_rollout(context, &mut SilentReporter, group, rollout_id, timeout).await?.0)
+    };
+    until_interrupted(group, wait).await
 }
 
-/// Like [`poll_rollout`], until Ctrl-C.
-async fn watch_rollout(
-    context: &ClientContext,
-    reporter: Box<dyn RolloutReporter>,
+async fn until_interrupted(
     group: &GroupName,
-    rollout_id: Option<String>,
-    timeout: Duration,
+    wait: impl Future<Output = CommandResult>,
 ) -> CommandResult {
     tokio::select! {
         biased;
@@ -67,7 +76,7 @@ async fn watch_rollout(
             let message = format!("the rollout continues. To wait for it again: {fix}");
             Err(CommandError { message, exit: Exit::TimedOut })
         }
-        exit = poll_rollout(context, reporter, group, rollout_id, timeout) => exit,
+        exit = wait => exit,
     }
 }
 
@@ -81,13 +90,28 @@ async fn visit_sites(context: &ClientContext, group: &GroupName) -> Vec<SiteView
     observe_until(FIRST_SERVERS_TIMEOUT, visit, |sites| sites.iter().all(has_servers)).await
 }
 
+/// Fails if a balancer still gets no response from the servers. A 503 may be the release's own
+/// maintenance page.
+fn check_balancers(sites: &[SiteView]) -> Result<(), CommandError> {
+    let failing = sites.iter().filter(|site| site.problem.is_some() && site.status == Some(502));
+    let balancers = Vec::from_iter(failing.map(|site| site.balancer.as_str())).join(", ");
+    if balancers.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the release is in service, but the site answers 502 through {balancers}. To find the cause: {}",
+        suggest(Fix::doctor())
+    );
+    Err(CommandError { message, exit: Exit::Paused })
+}
+
 async fn poll_rollout(
     context: &ClientContext,
-    mut reporter: Box<dyn RolloutReporter>,
+    reporter: &mut dyn RolloutReporter,
     group: &GroupName,
     rollout_id: Option<String>,
     timeout: Duration,
-) -> CommandResult {
+) -> Result<(Exit, RolloutView), CommandError> {
     let started_at = Instant::now();
     let deadline = started_at + timeout;
     let mut rollout_id = rollout_id;
@@ -95,18 +119,14 @@ async fn poll_rollout(
     let (mut last_response_at, mut reason_suffix) = (Instant::now(), None);
     loop {
         match context.client.rollout(group, &RolloutQuery { id: rollout_id.clone() }).await {
-            Ok(mut view) => {
+            Ok(view) => {
                 last_response_at = Instant::now();
                 reporter.update(&view);
                 reason_suffix = view.reason.as_deref().map(|it| format!(" ({})", first_line(it)));
                 // Keep the id: a later rollout of this group is somebody else's.
                 rollout_id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = exit_code(view.phase, view.back, view.paused_by_person) {
-                    if exit == Exit::Done {
-                        view.sites = visit_sites(context, group).await;
-                    }
-                    reporter.finish(&view);
-                    return Ok(exit);
+                    return Ok((exit, view));
                 }
                 if has_persisted(&mut leaderless_since, view.leader.is_none(), LEADERLESS_TIMEOUT) {
                     return Err(CommandError {
@@ -125,8 +145,7 @@ async fn poll_rollout(
                     view.phase == RolloutState::Blocked,
                     blocked_timeout,
                 ) {
-                    reporter.finish(&view);
-                    return Ok(Exit::Paused);
+                    return Ok((Exit::Paused, view));
                 }
             }
             // Without an id, there is no rollout to wait for. With one, the rollout may not have
@@ -182,6 +201,22 @@ fn exit_code(phase: RolloutState, is_rollback: bool, paused_by_admin: bool) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unintended_bad_gateway_fails_the_command() {
+        let site = |balancer: &str, status, problem: Option<&str>| SiteView {
+            balancer: balancer.to_owned(),
+            status: Some(status),
+            problem: problem.map(str::to_owned),
+            ..SiteView::default()
+        };
+        let sites =
+            [site("lb1", 502, None), site("lb2", 503, Some("")), site("lb3", 502, Some(""))];
+        check_balancers(&sites[..2]).unwrap();
+        let failure = check_balancers(&sites).unwrap_err();
+        assert_eq!(failure.exit, Exit::Paused);
+        assert!(failure.message.contains("502 through lb3."), "{}", failure.message);
+    }
 
     #[test]
     fn paused_rollback_is_incomplete_unless_an_admin_paused_it() {
