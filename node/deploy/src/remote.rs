@@ -95,31 +95,28 @@ pub(crate) async fn sign_and_upload(
     facts::print_exclusions(context, &scan);
     let problems = checks::of_files(&facts, (&source.path, &scan), false);
     problem::report(context, &problems)?;
-    let running_rollout =
-        preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));
-    let follows = preflight.plan.sequence;
-    let may_queue = running_rollout.is_some() && options.queue_timeout.is_some();
-    match upload(context, server, (source, options, follows), running_rollout).await {
+    let DeployPreflight { plan, version_in_progress, .. } = preflight;
+    let may_queue = version_in_progress.is_some() && options.queue_timeout.is_some();
+    match upload(context, server, (source, options, plan), version_in_progress.clone()).await {
         // The files differ from those of the running rollout. A queued deployment uploads them
         // while it waits.
         Err(error) if may_queue && error.exit == Exit::Conflict => {
-            upload(context, server, (source, options, follows), None).await
+            upload(context, server, (source, options, plan), None).await
         }
         release => release,
     }
 }
 
 /// Makes a release of the source, and sends the chunks that the mesh is missing. If a version is
-/// `in_progress`, any other release fails with the conflict in the accompanying plan. The release gets a higher
-/// sequence number than `follows`.
+/// `in_progress`, any other release fails with the conflict in the plan.
 async fn upload(
     context: &ClientContext,
     server: &RemoteServer,
-    (source, options, follows): (&ReleaseSource, &DeployOptions, Option<u64>),
-    in_progress: Option<(Version, &RolloutPlan)>,
+    (source, options, plan): (&ReleaseSource, &DeployOptions, &RolloutPlan),
+    in_progress: Option<Version>,
 ) -> Result<SelectedRelease, CommandError> {
     let check_version = |version: Option<&Version>| match &in_progress {
-        Some((running_version, plan)) if version != Some(running_version) => {
+        Some(running_version) if version != Some(running_version) => {
             problem::stop(plan.problems_of(ProblemKind::Conflict))
         }
         _ => Ok(()),
@@ -137,16 +134,17 @@ async fn upload(
     let commit_version = short_commit.map(str::parse).transpose().map_err(CommandError::error)?;
     let requested_version =
         options.version.clone().or_else(|| source.version.clone()).or(commit_version);
-    if let Some(version) = requested_version.or_else(|| Some(in_progress.as_ref()?.0.clone())) {
+    let follows = plan.sequence;
+    if let Some(version) = requested_version.or_else(|| in_progress.clone()) {
         check_version(Some(&version))?;
         return upload_as(context, server, (source, options, follows), version, || {
             check_version(None)
         })
         .await;
     }
-    // A key cannot list versions, so only a rejection shows that another command has taken the
-    // version for this second.
-    let mut taken_versions = Vec::new();
+    // A key cannot list versions. Apart from the one in service, only a rejection shows that
+    // another command has taken the version for this second.
+    let mut taken_versions = Vec::from_iter(plan.previous.iter().flat_map(|name| name.parse()));
     loop {
         let version = timestamp_version(taken_versions.clone());
         match upload_as(context, server, (source, options, follows), version.clone(), || Ok(()))
