@@ -247,16 +247,24 @@ pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()>
 /// the unit exists.
 pub(crate) fn custom_groups(unit: &UnitConfig) -> Vec<u32> {
     let files = Path::new(UNIT_DIR).join(format!("{}.d", unit.name)).read_dir();
-    let texts =
-        files.into_iter().flatten().flatten().flat_map(|it| std::fs::read_to_string(it.path()));
-    texts.flat_map(|text| groups_in(&text)).collect()
+    let mut paths = Vec::from_iter(files.into_iter().flatten().flatten().map(|file| file.path()));
+    paths.retain(|path| path.extension().is_some_and(|it| it == "conf"));
+    paths.sort();
+    groups_in(&Vec::from_iter(paths.iter().flat_map(std::fs::read_to_string)).join("\n"))
 }
 
-fn groups_in(drop_in: &str) -> Vec<u32> {
-    let settings = drop_in.lines().filter_map(|line| line.split_once('='));
-    let lists = settings.filter(|(key, _)| matches!(key.trim(), "Group" | "SupplementaryGroups"));
-    let names = lists.flat_map(|(_, names)| names.split_whitespace());
-    names.filter_map(baton_host::user::group_id).collect()
+/// As in systemd, the last `Group` counts, and an empty `SupplementaryGroups` resets that list.
+fn groups_in(drop_ins: &str) -> Vec<u32> {
+    let (mut primary, mut others) = (None, Vec::new());
+    for (key, names) in drop_ins.lines().filter_map(|line| line.split_once('=')) {
+        match (key.trim(), names.trim()) {
+            ("Group", name) => primary = Some(name),
+            ("SupplementaryGroups", "") => others.clear(),
+            ("SupplementaryGroups", names) => others.extend(names.split_whitespace()),
+            _ => {}
+        }
+    }
+    primary.into_iter().chain(others).filter_map(baton_host::user::group_id).collect()
 }
 
 /// Writes the file of any unit, and returns whether it has changed.
@@ -356,6 +364,8 @@ mod tests {
     fn drop_in_grants_only_the_groups_that_it_names() {
         let text = "[Service]\nGroup = 33\n#Group=34\nUser=35\nSupplementaryGroups=root 36 no-such";
         assert_eq!(groups_in(text), [33, 0, 36]);
+        let overridden = format!("{text}\nGroup=37\nSupplementaryGroups=\nSupplementaryGroups=38");
+        assert_eq!(groups_in(&overridden), [37, 38]);
     }
 
     #[test]
