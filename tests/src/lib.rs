@@ -15,6 +15,7 @@
 
 pub mod api;
 pub mod binaries;
+pub mod bittorrent;
 pub mod blue_green;
 pub mod broken_disk;
 pub mod browser;

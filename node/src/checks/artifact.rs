@@ -10,13 +10,13 @@ use crate::facts::Facts;
 const ARTIFACT_BYTES_MIN: u64 = 64 * 1024;
 
 pub(super) fn empty_files(facts: &Facts) -> Vec<Problem> {
-    let (release, version) = (&facts.release, &facts.release.version);
+    let (release, version) = (&facts.release, facts.release.version.as_ref());
     let emptied_files = release.emptied_files.iter();
     let mut findings = Vec::from_iter(
         emptied_files.filter(|(_, size)| release.is_empty || **size >= ARTIFACT_BYTES_MIN).map(
             |(path, size)| {
                 let (name, size) = (path.escape_debug(), format_bytes(*size));
-                (path, format!("{name} has 0 bytes, and {size} in the release in service"))
+                (Some(path), format!("{name} has 0 bytes, and {size} in the release in service"))
             },
         ),
     );
@@ -27,11 +27,11 @@ pub(super) fn empty_files(facts: &Facts) -> Vec<Problem> {
         let problem = ProblemKind::EmptyFile
             .blocker(format!("{text}. A download or an export may have failed"));
         // A planned release may have no version yet, and a fact needs a subject.
-        if topic.is_empty() {
+        let Some(topic) = topic else {
             return Some(
                 problem.with_fix(Fix::manual("if it is meant to be empty, add --version")),
             );
-        }
+        };
         problem.with_topic(topic).unless_intended(facts.intentions(), "if it is meant to be empty")
     });
     problems.collect()

@@ -12,7 +12,8 @@ use crate::facts::Facts;
 
 /// A build often writes its variables into its files, so those of staging would reach production.
 pub(super) fn build_values(facts: &Facts) -> Vec<Problem> {
-    let (group, version) = (&facts.group, &facts.release.version);
+    let (group, version) =
+        (&facts.group, facts.release.version.as_deref().unwrap_or("the release"));
     let Some((built_for, names)) = facts.release.build_values.as_ref() else { return Vec::new() };
     let names = Vec::from_iter(names.iter().map(String::as_str));
     let values = match built_for == group {

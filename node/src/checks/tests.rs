@@ -90,7 +90,7 @@ fn empty_files_without_a_version_are_offered_no_fact() {
     (facts.release.source_kind, facts.release.is_empty) = (SourceKind::Plain, true);
     let fix = |facts: &Facts| run(facts).remove(0).fixes.remove(0);
     assert!(fix(&facts).hint.unwrap().ends_with("add --version"));
-    facts.release.version = "v1".to_owned();
+    facts.release.version = Some("v1".to_owned());
     assert!(fix(&facts).to_string().ends_with("--intended empty-file:v1"));
 }
 

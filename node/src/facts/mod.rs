@@ -49,8 +49,8 @@ pub(crate) enum ChangeKind {
 #[derive(Debug, Default)]
 pub(crate) struct ReleaseFacts {
     pub(crate) change: ChangeKind,
-    /// Empty for files that have no version yet.
-    pub(crate) version: String,
+    /// Planned files may have none yet.
+    pub(crate) version: Option<String>,
     /// `None` if this node lacks the release's files.
     pub(crate) traits: Option<ReleaseTraits>,
     pub(crate) requirements: PreflightRequirements,
@@ -99,7 +99,7 @@ impl ReleaseFacts {
         }
         let entries = source.entries(store)?;
         Ok(Self {
-            version: source.version.as_ref().map(Version::to_string).unwrap_or_default(),
+            version: source.version.as_ref().map(Version::to_string),
             source_kind: source.kind,
             is_empty: entries.iter().filter_map(file_size).all(|size| size == 0),
             emptied_files: emptied_files(&entries, store, stable),
@@ -128,7 +128,7 @@ impl ReleaseFacts {
                 true => ChangeKind::Rollback,
                 false => ChangeKind::Deployment,
             },
-            version: header.version.to_string(),
+            version: Some(header.version.to_string()),
             source_kind: header.source_kind,
             is_empty: header.size_bytes == 0,
             // This node compares the values, because the leader's responses would let any server

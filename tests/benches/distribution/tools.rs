@@ -4,15 +4,13 @@ use std::fmt;
 use std::path::PathBuf;
 
 use baton_tests::binaries::{build, find_installed, run};
+use baton_tests::bittorrent::{aria2_options, tracker_response};
 use baton_tests::mesh::wait;
 use baton_tests::shaped_network::ShapedNetwork;
 use serde_json::Value;
 
 use crate::testbed::{FILES, Testbed};
 use crate::workload::WorkloadScenario;
-
-/// Port on which each aria2 listens.
-const PEER_PORT: u16 = 6881;
 
 /// File that shows that another tool has completed the copy on a host.
 const DONE_MARKER: &str = "done";
@@ -158,17 +156,9 @@ pub fn start_daemon(site: &mut Testbed, host: usize) {
     site.launch(host, command);
 }
 
-/// Starts a BitTorrent tracker that lists all hosts as peers. Its response is a static file (BEP
-/// 23).
 fn start_tracker(site: &mut Testbed) {
-    let peer =
-        |host| [&ShapedNetwork::address(host).octets()[..], &PEER_PORT.to_be_bytes()].concat();
-    let peers: Vec<_> = (0..site.network.hosts()).flat_map(peer).collect();
-    site.write(
-        "announce",
-        [format!("d8:intervali2e5:peers{}:", peers.len()).as_bytes(), &peers, b"e"].concat(),
-        0o644,
-    );
+    let peers = (0..site.network.hosts()).map(ShapedNetwork::address);
+    site.write("announce", tracker_response(peers), 0o644);
     site.start(0, "python3", "-m http.server 80");
     site.retry_until_success(0, "curl", "--fail --noproxy * localhost/announce");
 }
@@ -180,10 +170,7 @@ fn start_peers(site: &mut Testbed) {
     );
     run(&mut site.command(0, "mktorrent", &torrent)).assert_code(0);
     site.write("mark", format!("#!/bin/sh\ntouch \"${{3%%/{FILES}*}}/{DONE_MARKER}\"\n"), 0o755);
-    let common = format!(
-        "--no-conf --no-proxy={tracker} --listen-port={PEER_PORT} --enable-dht=false --seed-ratio=0 --file-allocation=none \
-         --bt-max-peers=0 --bt-request-peer-speed-limit=1000M --bt-tracker-interval=2 --torrent-file=torrent"
-    );
+    let common = aria2_options(tracker);
     site.start(0, "aria2c", &format!("{common} --dir=source --bt-seed-unverified"));
     for host in site.work.timed_hosts() {
         site.start(

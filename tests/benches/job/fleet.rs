@@ -1,6 +1,7 @@
 //! Times real artifacts from a laptop to twenty servers, from the command to its end. Each machine
 //! sends at the same limited speed.
 
+use baton_tests::bittorrent::{aria2_options, tracker_response};
 use baton_tests::corpus::{Artifact, JAR, NODE_MODULES};
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
@@ -11,9 +12,6 @@ use crate::servers::{self, Interface, time_seconds};
 
 const SERVERS: usize = 20;
 const MBIT: u32 = 25;
-
-/// Port on which each aria2 listens.
-const PEER_PORT: u16 = 6881;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {
@@ -48,11 +46,8 @@ fn start() -> Lab {
     Interface::Ssh.add_source(&mut lab);
     lab.servers().iter().for_each(|server| limit_rate(server, MBIT));
 
-    // The tracker's response is a static file that lists all machines (BEP 23).
-    let ports = lab.servers().iter().map(|it| (it.address.octets(), PEER_PORT.to_be_bytes()));
-    let peers = Vec::from_iter(ports.flat_map(|(address, port)| address.into_iter().chain(port)));
-    let head = format!("d8:intervali2e5:peers{}:", peers.len());
-    lab[LAPTOP].put_file("/srv/announce", [head.as_bytes(), &peers, b"e"].concat());
+    let peers = lab.servers().iter().map(|server| server.address);
+    lab[LAPTOP].put_file("/srv/announce", tracker_response(peers));
     lab[LAPTOP].output("systemd-run python3 -m http.server -d /srv 80");
     lab[LAPTOP].wait_for("curl -sf -o /dev/null localhost/announce");
     for server in lab.servers() {
@@ -89,8 +84,8 @@ impl Tool {
             _ => format!("/srv/{self:?}-{group}"),
         };
         let aria2 = format!(
-            "systemd-run -q --same-dir --unit aria2 aria2c --listen-port={PEER_PORT} --enable-dht=false --seed-ratio=0 \
-             --file-allocation=none --bt-max-peers=0 --bt-request-peer-speed-limit=1000M --bt-tracker-interval=2 --torrent-file=torrent"
+            "systemd-run -q --same-dir --unit aria2 aria2c {}",
+            aria2_options(laptop.address)
         );
         let command = match self {
             Self::Baton => format!("baton --ssh root@web1 deploy ./build -g {group}"),
