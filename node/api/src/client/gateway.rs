@@ -152,7 +152,7 @@ mod tests {
     use crate::request::AdminRequest;
 
     /// Ends with the gateway, and returns how many bytes it has sent.
-    type Served = tokio::task::JoinHandle<u64>;
+    type Served = tokio::task::JoinHandle<usize>;
 
     impl<F: Fn(String, Bytes, Caller) -> RootCall + Send + Sync + 'static> RootServices for F {
         fn call(&self, name: String, arguments: &[u8], caller: Caller) -> RootCall {
@@ -204,11 +204,16 @@ mod tests {
             let mut responses = pipe::Sender::from_owned_fd(responses.into()).unwrap();
             let ((alive, ended), (sent, mut wire)) = (oneshot::channel::<()>(), duplex(4096));
             let served = serve(requests, sent, socket.clone(), call_root.clone());
-            let gateway = async move {
-                let (_, bytes) = tokio::join!(served, tokio::io::copy(&mut wire, &mut responses));
-                drop(alive);
-                bytes.unwrap_or(u64::MAX)
+            let forward = async move {
+                let (mut buffer, mut total) = ([0; 4096], 0);
+                while let Ok(length @ 1..) = wire.read(&mut buffer).await {
+                    total += length;
+                    // The laptop may be gone before the last frame.
+                    let _ = responses.write_all(&buffer[..length]).await;
+                }
+                total
             };
+            let gateway = async move { (tokio::join!(served, forward).1, alive).0 };
             launched.send(tokio::spawn(gateway)).unwrap();
             let exit = ended.map(|_| CommandError::error("web1: cut off")).boxed();
             Ok(GatewayProcess { input, output, exit })
@@ -272,7 +277,7 @@ mod tests {
         }
         drop(channel);
         let bytes = gateways.recv().await.unwrap().await.unwrap();
-        assert!(bytes < 2 * text.len() as u64, "{bytes}");
+        assert!(bytes < 2 * text.len(), "{bytes}");
     }
 
     #[tokio::test(flavor = "multi_thread")]
