@@ -98,8 +98,11 @@ impl Tool {
             Self::Baton => {
                 let pages = if options.no_visit { "pages = []\n" } else { "" };
                 first.put_file("/root/build/baton.toml", format!("{SERVICE}{pages}"));
-                let policy =
-                    format!("--max-unavailable {CAP} --min-healthy {}s", options.min_healthy);
+                // The timeline asks each server from this machine, which is not the balancer.
+                let policy = format!(
+                    "--max-unavailable {CAP} --min-healthy {}s --intended open-port:any",
+                    options.min_healthy
+                );
                 servers::form_mesh(lab, &webs, &format!("vars = {{ port = '{PORT}' }}"), &policy);
                 first.output(&self.command("v0", options));
                 lab.start_balancer();
