@@ -16,7 +16,7 @@ pub enum Exit {
     Refused = 2,
     /// The release has failed, and was rolled back.
     RolledBack = 3,
-    /// A person must act: the rollout is paused or blocked, a seeded release does not reach a server, a deployed site fails from outside, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet or needs `baton migrate`.
+    /// A person must act: the rollout is paused or blocked, a seeded release does not reach a server, a deployed site fails at its balancer or from outside, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet or needs `baton migrate`.
     Paused = 4,
     /// Another rollout is in the way.
     Conflict = 5,
